@@ -155,8 +155,9 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
-		// A checksum mismatch is dismissed as a false alarm if all the partition's records turn out equal. This run
-		// resumes in the middle of the first partition, so it cannot draw that conclusion there.
+		// Make sure that the first partition's checksum mismatch is not remembered as a false alarm. Proving a
+		// false alarm takes a comparison of all the partition's records, but this run may resume in the middle of
+		// it.
 		delete(found, first)
 	}
 	if x.isDone() {

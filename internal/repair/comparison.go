@@ -95,9 +95,9 @@ func (c *replicaComparison) selectPartitions(peerUID uint64, requested ring.Set)
 	return nil
 }
 
-// encodeGCHorizons run-length encodes the partitions' tombstone GC horizons for a message. Peers of all versions
-// ignore the entries of partitions that were not requested. Each such entry therefore repeats the previous value,
-// which shortens the encoding.
+// encodeGCHorizons run-length encodes the partitions' tombstone GC horizons for a message. To make the runs longer,
+// a partition that was not requested gets the value of the partition before it. This is safe because peers of all
+// versions read only the values of requested partitions.
 func (c *replicaComparison) encodeGCHorizons(horizons []vclock.Dot) []replica.FloorRun {
 	toSend := make([]vclock.Dot, len(horizons))
 	var horizon vclock.Dot
@@ -367,9 +367,9 @@ func (s recordDigests) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 	return b.Tree(), nil
 }
 
-// mustExistOnAllOwners reports whether r is so old that every owner must have it, that is, no newer than the
-// tombstone GC horizon. It returns false for tombstones and expired values, which an owner may have purged. Peers
-// that run an older release do send such expired values.
+// mustExistOnAllOwners reports whether every owner must have r, because r is no newer than the tombstone GC
+// horizon. Tombstones and expired values are exempt, because an owner may have purged them. The exemption matters
+// because peers that run an older release still send purgeable expired values.
 func (c *replicaComparison) mustExistOnAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)

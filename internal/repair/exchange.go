@@ -375,9 +375,9 @@ func (x *outgoingExchange) hasRecordArrivedSinceScan(d merkle.Difference, salt m
 }
 
 const (
-	// verifyEvery is the interval between full comparisons with one peer. The time of the last comparison is not
-	// stored, so the first one after startup comes at a random point in the interval. That preserves the average
-	// rate even if the node restarts often.
+	// verifyEvery is the interval between full comparisons with one peer. A restart forgets when the last
+	// comparison ran, so the first one is scheduled at a random point in the interval. Even a node that restarts
+	// often then averages about one comparison per interval.
 	verifyEvery = 24 * time.Hour
 	// verifyPoll is how often a node checks whether a daily full comparison is due. The extra nanoseconds keep the
 	// timer from firing at the same instant as another, which would make simulation tests nondeterministic.

@@ -216,9 +216,9 @@ func (x *outgoingExchange) readBatch(keys [][]byte) (records []replica.KeyRecord
 	return records, keys, nil
 }
 
-// deleteValuesPurgedByPeer keeps a recovery from resurrecting deleted keys. It is called with the keys for which
-// this node has a value that the intact peer lacks. If such a value is older than the peer's tombstone GC horizon,
-// the peer has deleted it and purged the tombstone, so it is deleted here too.
+// deleteValuesPurgedByPeer keeps a recovery from resurrecting deleted keys. For each of the keys, this node has a
+// value that the intact peer lacks. The peer has seen every write up to its tombstone GC horizon. If it lacks an
+// older value, that value was deleted and its tombstone purged, so this node deletes it too.
 func (x *outgoingExchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 	var deletes []replica.KeyRecord
 	for _, key := range keys {

@@ -154,9 +154,9 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(DataLossEvent{Partitions: loss.Partitions})
 	}
-	// compensate runs if the node has lost its metadata too. The node may then have forgotten which hints it
-	// promised to reject, and which partitions needed repair. To be safe, it rejects all sloppy-quorum hints up to
-	// the given timestamp, and schedules anti-entropy for every owned partition.
+	// If the node has lost its metadata too, replace what it forgot with safe assumptions. It may have promised to
+	// reject old sloppy-quorum hints, so renew that promise. Any partition may have been waiting for repair, so
+	// schedule anti-entropy for all that it owns.
 	compensate := func(closed uint64) error {
 		if _, err := r.hints.RaiseClosedTimestamp(closed, r.requestDeadline()); err != nil {
 			return err
@@ -267,10 +267,11 @@ type recoverySources struct {
 }
 
 // findAndFenceRecoverySources finds out which other owners of g's partitions have intact data, and makes them
-// reject writes with timestamps up to loss.UpTo.
+// reject writes with timestamps up to loss.UpTo. Otherwise a write could succeed with too few copies:
 //
-// This node may have acknowledged such a write and then lost it. If another owner accepted the write after the
-// recovery, the write could complete a quorum that still counts this node's lost copy.
+//  1. This node acknowledges a write, and then loses it.
+//  2. It recovers from owner B, which the write has not reached yet.
+//  3. B receives and acknowledges the write. The coordinator counts two copies, but only B has one.
 func (r *Repair) findAndFenceRecoverySources(v *cluster.View, g cluster.Group, loss store.DataLoss) (h recoverySources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.PartitionsMissingSyncedData())
@@ -313,8 +314,11 @@ func hasRecoveryQuorum(v *cluster.View, owners, intact []uint64) bool {
 }
 
 // fenceOldWritesForRecovery makes this node reject writes with timestamps up to upTo, before another owner recovers
-// lost data from this node. That owner may have acknowledged such a write and then lost it. If this node accepted
-// the write after the recovery, the write could complete a quorum that still counts the lost copy.
+// lost data from it. Otherwise a write could succeed with too few copies:
+//
+//  1. Owner A acknowledges a write, and then loses it.
+//  2. A recovers from this node, which the write has not reached yet.
+//  3. This node receives and acknowledges the write. The coordinator counts two copies, but only one exists.
 func (r *Repair) fenceOldWritesForRecovery(partitions ring.Set, upTo uint64) error {
 	if upTo > r.store.Clock.TimestampAtNowPlus(0) {
 		return errs.ClockSkew

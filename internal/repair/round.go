@@ -207,9 +207,9 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 			}
 		}
 		if m.Step == replica.RoundRecord && unchangedHorizon == 0 {
-			// Send the owners' current writer IDs, which show which other writers have retired. CRDT counters can
-			// then absorb the totals of those writers. The list that belongs to a GC horizon must never change, so
-			// it is sent only when the horizon advances.
+			// Send the owners' current actor IDs along with the new horizon. A CRDT counter keeps a total per
+			// actor, and this list lets it combine the totals of retired actors. A round that repeats the old
+			// horizon sends no list, because a horizon's list must never change.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
@@ -231,11 +231,11 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 }
 
 // retryGCStepUntilDone asks one owner to perform a step of a tombstone GC round, and retries while the owner is
-// busy.
+// busy. Once the round has run for longFetchTime, an owner that is down is retried too, so that the work is not
+// lost.
 //
-// If the owner is too slow, it gives up so that the round can restart with fewer partitions. A round of one
-// partition cannot shrink, and continues as long as it makes progress. A round older than longFetchTime even waits
-// for an owner that is down, to avoid losing its work.
+// If the owner fetches its missing records too slowly, the step fails, so that the round can restart with fewer
+// partitions. A round of one partition cannot shrink, and continues as long as it makes progress.
 func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster.Group, roundBegan time.Time) (replica.RoundReply, error) {
 	began := run.Now()
 	reminded := run.Now()
@@ -359,10 +359,14 @@ func (r *Repair) sendGCRoundStep(uid uint64, m *replica.RoundStep) cluster.Answe
 // GC rounds still run with the unchanged horizon. They compare the replicas, so the coordinator notices writes that
 // only other owners accepted.
 //
-// A replica set counts as idle only once its horizon has advanced twice since the last write. This is needed to
-// detect a node restored from an old disk snapshot, which is recognized by its outdated horizon (rule: older-copy).
-// A snapshot taken during the first advance may contain the new horizon and still lack a delete. Only the second
-// advance makes that snapshot's horizon outdated.
+// A replica set counts as idle only once its horizon has advanced twice since the last write. One advance would not
+// expose a node that is restored from an old disk snapshot (rule: older-copy):
+//
+//  1. A node agrees to a new horizon, and a snapshot is taken of its disk.
+//  2. Later in the same round, the node fetches a delete that it had missed.
+//  3. The node is restored from the snapshot. It lacks the delete, but has agreed to its peers' horizon.
+//
+// After a second advance, the peers have a horizon that the snapshot never agreed to, which shows that it is old.
 
 // recentGCHorizons remembers each partition's last two tombstone GC horizons, as set by this node in the current
 // epoch.
@@ -409,9 +413,9 @@ func (h *recentGCHorizons) minAcrossPartitions(v *cluster.View, partitions ring.
 const (
 	// idleRoundsPerInterval is how many replica sets without new writes get a tombstone GC round per roundInterval.
 	idleRoundsPerInterval = 6
-	// An idle replica set gets a tombstone GC round at least once every maxIdleIntervals GC intervals, so that
-	// monitoring does not report GC as stalled. If there are hundreds of sets, as with several data centres, the
-	// node exceeds idleRoundsPerInterval to achieve that.
+	// maxIdleIntervals is the longest that an idle replica set goes without a tombstone GC round, in units of
+	// roundInterval. After a longer wait, monitoring could report GC as stalled. This limit overrides
+	// idleRoundsPerInterval if there are hundreds of sets, as with several data centres.
 	maxIdleIntervals = 20
 )
 

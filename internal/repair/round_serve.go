@@ -84,8 +84,9 @@ func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p
 	case m.Epoch != v.Number:
 		err = errs.Stale
 	case !r.cluster.IsDataDirConfirmedCurrent():
-		// This node has not yet ruled out that its data directory was replaced by an old copy. Refuse to take part
-		// in tombstone GC, which would update the timestamps by which an old copy is detected (rule: older-copy).
+		// Refuse until this node has confirmed that its data directory is not an old copy (rule: older-copy). An old
+		// copy is recognized by a closed timestamp below its peers' horizon. Taking part in a round would raise
+		// that timestamp and erase the evidence.
 		err = errs.NotReady
 	case m.Step == replica.RoundFloor && !v.Sloppy:
 		err = errs.Invalid
@@ -116,7 +117,8 @@ func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p
 // fenceOldWritesForGCRound makes this node reject writes with timestamps up to m.Horizon, which is the first step
 // of tombstone GC.
 //
-// It returns the node's ID in version vectors, or 0 if that ID may have changed since m.Horizon.
+// It returns the actor ID under which this node writes, so that the owners can tell which actors have retired. The
+// result is 0 if the ID may have changed since m.Horizon.
 func (r *Repair) fenceOldWritesForGCRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
 	x := &gcRoundState{
 		horizon:    m.Horizon,

@@ -103,9 +103,9 @@ func (c *partitionSetCoverage) backupStatus(horizon uint64, keepFrom int64, curr
 			spared += s.Bytes + requestBytes
 		}
 	}
-	// Check whether this base backup prevents the pruning of log segments that should not be kept forever: segments
-	// with records, whose values may have been deleted since, and segments with an old encryption key. Only a newer
-	// base backup allows them to be pruned.
+	// Check whether a newer base backup would let pruning delete log segments that should not stay forever. All
+	// segments since the current backup's horizon are kept until that backup is replaced. They may hold values that
+	// have since been deleted, or use an old encryption key.
 	pins := slices.ContainsFunc(c.history.LogSegments, func(u *Upload) bool {
 		return u.Through >= TimestampToMillis(b.horizon) && (u.Bytes > 0 || u.key.id != currentKey.id)
 	})

@@ -287,8 +287,8 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 	})
 }
 
-// recordMissingUploads adds errors about missing uploads to c.Defects. If such an upload is in fact present but
-// unreadable, its error is changed to say why the read failed.
+// recordMissingUploads adds errors about missing uploads to c.Defects. An unreadable upload also looks missing,
+// because the histories leave it out. For such an upload, the added error says why the read failed.
 func (c *Catalog) recordMissingUploads(missingUploads []*BadObjectError) {
 	known := c.Defects
 	for _, a := range missingUploads {

@@ -66,13 +66,11 @@ func (h *History) logCompleteUntil(ch *logSegmentChain, assumed idleNodeAssumpti
 	return last.Through
 }
 
-// coverageStartTimes holds two times, in Unix milliseconds, from which one node's data can be rebuilt from the
-// archive:
-//   - From the time in the field held, everything on the node's disk can be rebuilt.
-//   - From the time in the field logged, the writes that it logged since the partition's owners last changed can be
-//     rebuilt.
+// coverageStartTimes holds the times from which the archive has one node's data. From the time in the field held,
+// it has everything on the node's disk. From the time in the field logged, it has the node's writes since the
+// partition's owners last changed.
 //
-// If there is no such time, the field is infinite (the constant never).
+// Both are Unix milliseconds, or the constant never if there is no such time.
 type coverageStartTimes struct{ held, logged int64 }
 
 // fullyArchivedSpansOfOwner returns the times for which one owner's data can be rebuilt from the base backup b and
@@ -106,8 +104,8 @@ func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 
 		through := c.history.logCompleteUntil(ch, assumed)
 		if ch.timeNodeEnteredEpoch(t.next) < never {
-			// The archived log extends past the end of the ownership interval t. The node cannot add writes to an
-			// interval that has ended, so its log of that interval stays complete forever.
+			// These log segments reach the next change of owners, so they include the node's last write under the
+			// old owners. Later gaps in the log cannot lose any of the writes from before that change.
 			through = never
 		}
 		held = union(held, spanBetween(from.held, through))
@@ -125,8 +123,8 @@ func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 // If there is no such time, it returns infinity (the constant never).
 func (c *partitionSetCoverage) nodeRestorableSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) (unixMillis int64) {
 	since := int64(never)
-	// The base backup has every write up to the timestamp b.horizon. If the node's archived log as an owner begins
-	// before then, the backup and the log together have all of the node's writes.
+	// The base backup has every write up to its horizon. If these log segments show the node as an owner before
+	// that time, none of its writes falls between the backup and the log.
 	if ch.timeNodeEnteredEpoch(t.first) < TimestampToMillis(b.horizon) {
 		since = ch.first.From
 	}

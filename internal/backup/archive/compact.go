@@ -14,9 +14,8 @@ const (
 	// SegmentsPerCompaction is the number of log segments of one level that are compacted into one segment of the next
 	// level.
 	SegmentsPerCompaction = 16
-	// A compaction normally merges SegmentsPerCompaction log segments. If these total largeCompactionBytes or more,
-	// it merges up to segmentsPerLargeCompaction segments instead, so that its output usually needs no further
-	// compaction.
+	// If a normal compaction would have at least largeCompactionBytes of input, it takes in more log segments, up
+	// to segmentsPerLargeCompaction. Its output is then usually large enough to need no further compaction.
 	largeCompactionBytes       = 32 << 20
 	segmentsPerLargeCompaction = 64
 	// finalSegmentBytes is the size from which a log segment is not compacted again.

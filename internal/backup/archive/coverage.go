@@ -148,8 +148,8 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 		// yet, so no owner's log is needed.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
 	}
-	// Visit each period in which the owners stayed the same, oldest first. A time is in noneMissing if a restore to
-	// that time would lose no write from the periods visited so far.
+	// Visit each period in which the owners stayed the same, oldest first. Track the times to which a restore would
+	// lose no write from the periods visited so far. At the start, that is all times.
 	noneMissing := spanBetween(0, never)
 	for i := range c.intervals {
 		t := &c.intervals[i]
@@ -177,8 +177,8 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.fullyArchivedSpansPerOwner(t, b, assumed)
-		// noneMissing extends to infinity (the constant never) only if the archive has every acknowledged write of
-		// the earlier ownership intervals.
+		// Check whether the archive has every write that was acknowledged before this change of owners. It does if
+		// a restore to the infinite future (the constant never) would miss none of them.
 		earlierWritesArchived := noneMissing.contains(never)
 		caughtUp = c.caughtUpOwners(t, held, logged, earlierWritesArchived)
 		noneMissing = union(c.spansArchivedByReadQuorum(t.epoch.Ring, held),
@@ -208,8 +208,9 @@ func (c *partitionSetCoverage) fullyArchivedSpansPerOwner(
 	return held, logged
 }
 
-// caughtUpOwners returns the owners of the period t whose data is fully archived up to their newest log segment.
-// earlierWritesArchived says whether the archive has all writes from before that period.
+// caughtUpOwners returns the owners whose data is fully archived up to their newest log segment. An owner qualifies
+// if the archive has everything on its disk. If all writes from before the ownership interval t are archived, the
+// owner's log of t is enough.
 func (c *partitionSetCoverage) caughtUpOwners(
 	t *ownershipInterval, held, logged map[int32]Spans, earlierWritesArchived bool,
 ) (uids []uint64) {

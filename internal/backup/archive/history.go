@@ -36,9 +36,9 @@ type History struct {
 	// backups lists the base and incremental backups.
 	backups    []*Upload
 	placements map[uint64]*topology.Epoch
-	// placementByEpoch tells which assignment of partitions to owners was in force in each membership epoch of the
-	// archived log. Its values are keys of the map placements: the numbers of the epochs that introduced the
-	// assignments.
+	// placementByEpoch maps each epoch in the archived log to the last epoch, up to then, that changed any
+	// partition's owners. For example, if owners changed in epochs 3 and 7, then 5 maps to 3. Use the result to
+	// look up the owners in placements.
 	placementByEpoch map[uint64]uint64
 	// chains holds each node's gapless runs of log segments, oldest first, by node UID.
 	chains            map[uint64][]*logSegmentChain
@@ -105,9 +105,9 @@ func newHistory(uploads []*Upload) *History {
 	return h
 }
 
-// usableEpochMarkers returns the membership epochs of log segment u that a restore can use. A restore must know who
-// owned each partition. If the archive has lost that information for an epoch, the result starts after that epoch,
-// and h.missingPlacements records the loss.
+// usableEpochMarkers returns the epochs of log segment u that a restore can use. A restore must know who owned each
+// partition. If the list of owners for one epoch is missing, only the later epochs are returned, and the loss is
+// added to h.missingPlacements.
 func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 	for i, m := range slices.Backward(u.EpochMarkers) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {

@@ -88,9 +88,11 @@ func (c *partitionSetCoverage) spansOfDefiniteOwnership(intervalIndex int, assum
 	return times
 }
 
-// spansBeforeTakeover returns the times at which the new owners of a moving partition cannot have acknowledged a
-// write on their own. These are the times at which, according to their archived logs, a read quorum of the new
-// owners had not yet seen the move (the interval t) end. The remaining new owners were too few to form a majority.
+// spansBeforeTakeover returns the times at which a moving partition's new owners had certainly not taken over yet.
+// t is the period of the move.
+//
+// For example, suppose that the logs of two of the three new owners show the move still running at time 30. The
+// third is no majority, so until 30 the new owners cannot have acknowledged a write on their own.
 func (c *partitionSetCoverage) spansBeforeTakeover(t *ownershipInterval, assumed idleNodeAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {

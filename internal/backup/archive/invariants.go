@@ -156,8 +156,8 @@ func (h *History) assertRestorableAfterPruning(afterPruning *History, from int64
 	// Pruning selects uploads by the times in their names, whereas a restore selects them by their records'
 	// timestamps. Check that pruning still deletes nothing that a restore would read.
 	for _, c := range afterPruning.classes {
-		// A restore uses the newest suitable base backup, so visit the backups newest first. byNewer accumulates
-		// the times that the visited backups can restore.
+		// Visit the base backups newest first, as a restore does. Skip a backup if newer ones can restore all its
+		// retained times, because no restore would choose it.
 		var byNewer Spans
 		for _, b := range slices.Backward(c.bases) {
 			times := intersection(b.covered, kept)

@@ -24,11 +24,12 @@ type LogPosition struct {
 	Epoch   uint64
 }
 
-// NewLogGapFinder returns a memoizing function that finds the oldest fillable gap in a node's archived log for partition
-// p. The function returns the zero LogGap if there is none.
+// NewLogGapFinder returns a memoizing function that finds the oldest gap in a node's archived log that an
+// incremental backup of partition p can fill. The function returns the zero LogGap if there is none. ownersSince is
+// the epoch in which the node last saw p's owners change.
 //
-// pin is the position since which the node has retained tombstones, and last is its newest log segment. ownersSince
-// is the epoch in which the node last saw p's owners change.
+// The search starts at pin, the log position since which the node has retained tombstones. It ends at last, the
+// node's newest log segment.
 func (h *History) NewLogGapFinder(pin LogPosition, last *Upload) func(p int, ownersSince uint64) LogGap {
 	chains := h.segmentChainsBetween(pin, last)
 	type cacheKey struct {
@@ -101,8 +102,9 @@ func (c *partitionSetCoverage) unbrokenOwnershipIntervals(uid, fromEpoch, toEpoc
 // LogGap. It assumes that all writes before chains[0] are archived.
 func (c *partitionSetCoverage) findLogGap(chains []*logSegmentChain, t *ownershipInterval) LogGap {
 	current := chains[len(chains)-1]
-	// complete collects the chains of log segments up to which the archive has all of the node's writes of the
-	// ownership interval t. A chain that follows a gap in t qualifies only if a backup has filled the gap.
+	// Go through the unbroken runs of log segments, oldest first, and collect those before which no write of this
+	// ownership interval is missing. A run that follows a gap in the interval qualifies only if a backup has filled
+	// the gap.
 	var complete []*logSegmentChain
 	for i, ch := range chains {
 		continuesCompleteChain := func(u *Upload) bool {

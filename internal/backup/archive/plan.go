@@ -34,12 +34,12 @@ func (v *PointInTimeView) planRead(token uint64) readPlan {
 	return c.planReadFromBaseBackup(c.chooseBaseBackup(v.Reached, basedBy), token, v.At)
 }
 
-// chooseBaseBackup chooses the base backup for a restore to restoreTime. The archive has all acknowledged writes up
-// to completeUntil, which must be restorable.
+// chooseBaseBackup returns the newest base backup that suits a restore to restoreTime. The archive has all
+// acknowledged writes up to completeUntil, which must be restorable.
 //
-// It returns the newest backup that can restore a time in [completeUntil, restoreTime], or that finished in that
-// range. Such a late backup is useful because it may hold writes that the log lacks, for example if an upload
-// buffer overflowed just before shutdown.
+// A backup suits if it can restore some time in [completeUntil, restoreTime]. A backup that merely finished in that
+// range suits too, unless incompleteBaseBackups rejects it. It may hold writes that the log lacks, for example if
+// an upload buffer overflowed just before shutdown.
 func (c *partitionSetCoverage) chooseBaseBackup(completeUntil, restoreTime int64) *baseBackup {
 	incomplete := c.incompleteBaseBackups(completeUntil, restoreTime)
 	i := len(c.bases) - 1

@@ -132,8 +132,8 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 }
 
 // deletionWouldLookLikeLoss reports whether an integrity check would mistake the deletion of an obsolete base
-// backup for data loss. A node's last log segment records the node's latest backup. The check expects that backup
-// to exist until the latest restorable time has reached the backup's end
+// backup for data loss. A node's last log segment refers to the node's latest backup. If that backup is gone, the
+// check reports it as lost, unless a time at or after its end can be restored
 // (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
 func (r *retentionPlan) deletionWouldLookLikeLoss(base Name) bool {
 	last := r.history.LastLogSegment(base.UID)

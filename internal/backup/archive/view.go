@@ -25,8 +25,8 @@ type PointInTimeView struct {
 	// salvage, if not nil, lists whatever uploads are readable in a damaged archive. It is then used instead of
 	// history.
 	salvage *salvageableCluster
-	// exact is set if the caller asked for a specific time, which is in the field At, and the archive can restore
-	// exactly that time.
+	// exact is set if the archive has every quorum write up to the requested time, At. Damage to later objects then
+	// does not affect the view.
 	exact bool
 	// partial is set if the caller accepts an incomplete view. Writes after the time in the field Reached may then
 	// be missing because of damage to the archive.

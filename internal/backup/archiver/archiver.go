@@ -175,9 +175,9 @@ func (a *Archiver) releaseTombstonesOnLowDisk() {
 // newPacer returns a function that a job calls between its steps. The function pauses as long as the store's
 // throttle requires.
 func (a *Archiver) newPacer(ctx context.Context) (pauseBetweenSteps func(pace.JobKind) error) {
-	// The length of a pause depends on how long the job has worked since its last pause. If it has worked for less
-	// than shortestStep, the pause is not worth a timer and is skipped. Time beyond longestStep does not count as
-	// work, because it was probably spent waiting for the bucket.
+	// A job pauses in proportion to how long its last step took. After less than shortestStep of work, a pause is
+	// not worth a timer. A step counts as at most longestStep, because the rest was probably spent waiting for the
+	// bucket.
 	const (
 		shortestStep = 250 * time.Microsecond
 		longestStep  = 4 * time.Millisecond

@@ -274,8 +274,8 @@ type backfillAction uint8
 
 const (
 	leaveAlone backfillAction = iota
-	// raiseHorizon postpones the backup and prompts tombstone GC to advance its horizon. A base backup is known to
-	// contain all writes only up to that horizon, which is still too old for a backup to be useful.
+	// raiseHorizon uploads nothing yet, and prompts tombstone GC to advance its horizon first. A base backup is
+	// known to be complete only up to the horizon, so a backup with an old horizon would be of little use.
 	raiseHorizon
 	fillLogGap
 	makeIncremental
@@ -402,8 +402,7 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 	incomplete := m.archiver.store.Damage.IncompletePartitions()
 	c := m.currentBackfillConditions(s)
 	isCaughtUp = true
-	// An overflowing upload buffer drops writes. droppedWritesSaved stays true if all such writes have since been
-	// archived.
+	// Track whether backups have archived all the writes that were dropped when the upload buffer overflowed.
 	droppedWritesSaved := true
 	needsHigherHorizon := false
 	for p := range s.Owned.All() {
@@ -420,9 +419,9 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 		isArchived := status.HasBase && slices.Contains(state.caughtUpOwners, s.self)
 		if !isArchived {
 			isCaughtUp = false
-			// The partition is not fully archived, so writes dropped from the upload buffer may still be missing.
-			// However, a node that has missed a change of owners can do no more than upload an incremental backup.
-			// Once it has done so, count its dropped writes as saved.
+			// Writes dropped from the upload buffer may still be missing from this partition's archive. Count them
+			// as saved only if this node can do no more. That is the case if it has missed a change of owners and
+			// has already uploaded an incremental backup.
 			droppedWritesSaved = droppedWritesSaved && state.missedOwnerChange && m.withIncremental.Has(p)
 		}
 		if status.Suspect {

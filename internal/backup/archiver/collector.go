@@ -34,8 +34,8 @@ type logBatch struct {
 	through int64
 	// follows is set if no record was missed between the previous batch and this one.
 	follows bool
-	// gap holds the timestamp bounds of the previous log stream and of its dropped records. It is set only if the
-	// previous batch overflowed.
+	// gap is set only if the previous batch overflowed and dropped records. It bounds the timestamps of those
+	// records, and of the stream of log segments that broke off, so that a backup can find what is missing.
 	gap timestampBounds
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool

@@ -23,10 +23,9 @@ const (
 	housekeepingBurstBytes = 16 << 20
 	// For throttling, one byte written to the bucket counts as much as readsPerWrite bytes read from it.
 	readsPerWrite = 4
-	// The bandwidth for archive housekeeping depends on the rate of log uploads. That rate is averaged over both
-	// shortRatePeriod and longRatePeriod, and the lower average is used. The bandwidth therefore rises slowly
-	// during a burst of writes and falls quickly afterwards, so housekeeping competes neither with the burst nor
-	// with the calls that follow.
+	// Housekeeping gets bandwidth in proportion to the rate of log uploads. That rate is averaged over each of
+	// these periods, and the lower average counts. The long period keeps housekeeping from competing with a sudden
+	// burst of writes. The short period keeps it from competing with the calls that follow the burst.
 	shortRatePeriod = 5 * time.Second
 	longRatePeriod  = 20 * time.Minute
 

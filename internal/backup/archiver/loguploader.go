@@ -134,12 +134,11 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	return up.uploadBatch(ctx, when == flushAtClose)
 }
 
-// shouldAdvanceTombstoneRetention reports whether to advance the pin, the log position from which the store retains
-// tombstones.
+// shouldAdvanceTombstoneRetention reports whether it is time to advance the pin, the log position from which the
+// store retains tombstones. That happens every pinInterval, and immediately if there is no pin.
 //
-// The pin normally advances every pinInterval, but immediately if it is missing or predates a change of owners. A
-// node can fill a gap in its archived log only for partitions that it has owned since the pin, so an old pin would
-// leave out newly gained partitions.
+// It also happens immediately after a change of owners. A backup can fill a gap in the log only for partitions that
+// the node has owned since the pin. With an old pin, gaps in newly gained partitions could not be filled.
 func (up *logUploader) shouldAdvanceTombstoneRetention() bool {
 	pin := up.archiver.store.Hold.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()

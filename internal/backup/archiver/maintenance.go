@@ -28,8 +28,9 @@ const (
 	// delay between checks grows from minRecheckDelay to maxRecheckDelay.
 	minRecheckDelay = 250 * time.Millisecond
 	maxRecheckDelay = time.Minute
-	// busyFor is how long after a write a node keeps checking the bucket frequently. By then the tombstone GC
-	// horizon has normally passed the write, so that a new base backup could replace the write's log segment.
+	// busyFor is how long after a write a node keeps auditing the bucket frequently. A write can make a new base
+	// backup due, but only once the tombstone GC horizon has passed the write. That normally happens within
+	// busyFor.
 	busyFor = 2 * time.Minute
 	// maxPruningDelay is how long pruning may wait for the renewal of base backups. Without a limit, pruning would
 	// never run under heavy writes, when some base backup is always due.

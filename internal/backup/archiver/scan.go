@@ -123,8 +123,9 @@ func (m *maintenanceWorker) uploadPartitions(
 	}
 	s.Through = m.archiver.collector.now()
 	if s.hasOmitted {
-		// The scan skipped newer records, which may have overwritten writes that the archive lacks. End the backup
-		// only after those records are logged, so that every restore that uses the backup replays them too.
+		// Move the backup's end time past the records that the scan skipped as too new. Suppose that a key was set
+		// to x during the gap in the log, and to y afterwards. The scan sees only y and skips it, so the backup has
+		// neither value. If the backup ends after y was logged, every restore that uses it gets y from the log.
 		//
 		// The wait fails only if the engine has stopped accepting writes.
 		_ = s.store.AwaitWriteObservers()

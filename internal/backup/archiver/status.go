@@ -43,8 +43,8 @@ type memberProgressReport struct {
 	// Stream identifies the gapless sequence of log segments that the member is uploading. Version 0.4.0 sends
 	// neither Stream nor Counting.
 	Stream uint64
-	// Since is the time from which the archive is known to hold all data of the members in the Counting field. It
-	// is 0 if the sender's own data is incompletely archived, or if its last check of the bucket is out of date.
+	// Since is the time from which the archive has all data of the members listed in Counting. It is 0 if the
+	// sender cannot tell, because its own data is not fully archived or its last audit is out of date.
 	Since int64
 	// Counting lists the members that count towards a restore's read quorum, because their data is fully archived.
 	// Each is identified by the Stream field of its own report.
@@ -255,9 +255,9 @@ func (a *Archiver) explainStall(v *cluster.View, reports []memberProgressReport,
 func latestRestorableMillis(
 	v *cluster.View, reports []memberProgressReport, archivedUntil func(*memberProgressReport) int64,
 ) (until int64) {
-	// Reports identify fully archived members by log stream ID. A member running version 0.4.0 sends no such ID, so
-	// its own claim to be fully archived is trusted instead. sinceOfOlder is the time from which all these claims
-	// are valid.
+	// Trust members that run version 0.4.0 when they claim to be fully archived. Other members cannot confirm it,
+	// because they refer to each other by stream ID, and that version sends none. Find the time from which all
+	// these claims hold.
 	var sinceOfOlder int64
 	for _, r := range reports {
 		if r.Stream == 0 {

@@ -24,9 +24,8 @@ type hintDelivery struct {
 	hints []store.OutboxEntry
 	// sloppy is set if the message carries sloppy-quorum hints. They are never mixed with ordinary hints.
 	sloppy bool
-	// marks holds the partitions that the message tells the owner to repair, each with a snapshot of its counter in
-	// Hints.marks. If the counter grows before the reply arrives, the owner has missed more writes, and must be
-	// told again.
+	// marks holds the dirty marks in the message, and how often each had been set when the message was sent. A mark
+	// that is set again before the reply arrives must not be deleted, because the owner has missed more writes.
 	marks  map[replica.Mark]uint64
 	worked time.Duration // time spent processing the hints
 	bytes  int           // size of the message

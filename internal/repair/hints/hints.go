@@ -169,13 +169,13 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 	case status != replica.OK:
 		done(status)
 	case h.store.Place().Number != epoch && !h.store.Place().Movable():
-		// Reject the hint, because the key's owners may have changed since the write. Without rebalancing enabled,
-		// the cluster would never redirect the hint to the new owners.
+		// Reject a hint from another epoch, because the key's owners may have changed. This cluster has not enabled
+		// rebalancing yet, so it would never redirect the hint to the new owners.
 		done(replica.NotReady)
 	case h.store.Damage.IsReplacingLostNode():
-		// Reject the hint. This node replaces a lost node, and does not know which tombstones the lost node had
-		// agreed to have purged. If the hint is older than one of those tombstones, it could resurrect the deleted
-		// key.
+		// Reject the hint, because this node replaces a lost node and cannot tell whether the hint is too old. The
+		// lost node may have promised to reject old hints, so that the owners could purge tombstones. A hint that
+		// breaks the promise could resurrect a deleted key.
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, sloppy: true, done: done})

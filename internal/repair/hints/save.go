@@ -148,8 +148,9 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 				return replica.Invalid
 			}
 			if kept.Counted {
-				// Keep the older of the two hints' epochs, so that the merged hint is redirected if the key's
-				// owners have changed since either write.
+				// The stored hint counts towards a sloppy quorum, so the merged hint must count too. Give it the
+				// older of the two epochs, so that it is redirected if the key's owners have changed since either
+				// write.
 				hint.Counted = true
 				hint.Epoch = min(hint.Epoch, kept.Epoch)
 			}

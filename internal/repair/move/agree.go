@@ -100,8 +100,8 @@ func (m *Mover) proposeUntilAgreed(
 }
 
 // outdatedSoftwareError returns the error for a change that was refused because some member's software may be too
-// old. A member that is down may never have announced its version, so the error also advises how to remove all such
-// members in one change.
+// old. The real cause may be members that went down before they announced their versions. So if members are down,
+// the error also advises how to restart them or remove them together.
 func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refused error) error {
 	s := m.pollMembers(ctx, v)
 	if advice := cmp.Or(s.forcedRecoveryAdvice(), s.memberRemovalAdvice()); advice != nil && ctx.Err() == nil {

@@ -276,9 +276,9 @@ func (c *MembershipChange) isComplete(v *cluster.View) (done bool, err error) {
 		done = done && v.AtGoal(v.Ring.Index(g.ID))
 	}
 	for _, id := range goals.Leave {
-		// This member is still listed, so normally its removal is not done. The exception is if this node has
-		// itself left the cluster, and so will never see the final member list. It is then enough that the member
-		// has reached the last stage of leaving.
+		// A removal is normally not done while the member is still listed. But once this node has itself left the
+		// cluster (v.Self < 0), it will never see the final list. It then counts a member as removed in the last
+		// stage of leaving.
 		done = done && v.Self < 0 && v.Departing(v.Ring.Index(id))
 	}
 	if goals.N == 0 && goals.Goals == nil && c.removed == nil {

@@ -96,8 +96,9 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 			return nil
 		}
 	}
-	// When a rebalancing starts, the new owners get a cutoff timestamp and reject older writes. Use the time one
-	// request timeout ago: it is after all purged tombstones, and before all writes still in flight.
+	// Compute the next epoch. If it starts a move, the new owners will reject writes older than the timestamp
+	// passed here, which lies one request timeout in the past. That is late enough to keep old writes from
+	// resurrecting purged keys, and early enough to admit all writes still in flight.
 	next, _ := v.Advance(s.reports, m.store.Clock.TimestampAtNowPlus(-m.life.MaxRequest))
 	if next != nil && s.shouldDelayHandover(next) {
 		next = nil

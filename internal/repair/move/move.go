@@ -50,8 +50,9 @@ type Mover struct {
 	// the cluster has accepted the new values, or the node has given up proposing them.
 	optionsAgreed chan struct{}
 	// closedStamp is the timestamp up to which this node rejects new writes to moving partitions. It is raised when
-	// a new owner has lost data and copies the partitions again. Otherwise a write that the new owner acknowledged
-	// and then lost could arrive here too late to be copied.
+	// a new owner has lost data and copies the partitions again. That owner may have acknowledged and lost a write
+	// that is still on its way here. If this node accepted the write after the copying, the write's quorum would
+	// count a copy that no longer exists.
 	closedStamp atomic.Uint64
 	// reading limits the concurrent scans that read data for streaming to other nodes.
 	reading run.Semaphore

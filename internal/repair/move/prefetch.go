@@ -251,9 +251,11 @@ type tokenDensityEstimator struct {
 	fullPageBytes float64
 }
 
-// addPageSample updates the density estimate with one fetched page. endedEarly means that the page filled up before
-// the end of its token range, in which case the earlier samples are discarded as wrong. A page with an oversized
-// record counts as just one full page.
+// addPageSample updates the estimate of bytes per token with one fetched page. A page that exceeds requestedBytes
+// because of a huge record counts as only requestedBytes.
+//
+// endedEarly means that the page filled up before the end of its token range. The estimate was then wrong, so the
+// earlier samples are discarded.
 func (d *tokenDensityEstimator) addPageSample(tokenSpan, bytes, requestedBytes uint64, endedEarly bool) {
 	const (
 		kept     = 0.75

@@ -90,7 +90,7 @@ func (x *partitionStreamer) sourcesForRebuild(partition int, firstSourceUID uint
 }
 
 // rebuildChunk stores streamed pages up to a size or time limit, and then marks the finished partitions as
-// recovered. It returns errs.Overloaded only if it has taken no page from f, so the caller may then retry with f.
+// recovered. After errs.Overloaded, no page has been consumed, so the caller may retry with the same prefetcher.
 func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 	reached := map[int]partitionCursor{}
 	until := run.Now().Add(chunkTime)

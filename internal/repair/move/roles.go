@@ -50,8 +50,8 @@ func mayBeDown(n *cluster.Node, gossipByID map[string]gossip.Member) bool {
 }
 
 // UnavailableOwnerID returns the ID of an owner in this data centre that does not answer or was declared lost, or
-// "". It checks only clusters that choose their owners automatically and use ephemeral disks, because there such an
-// owner's data may vanish at any moment.
+// "". It is meant for clusters that choose their owners automatically and use ephemeral disks, where an absent
+// owner's data may vanish at any moment. In other clusters it always returns "".
 func (m *Mover) UnavailableOwnerID(v *cluster.View) string {
 	if v.Policy.Owners == 0 || v.Policy.Persistent {
 		return ""
@@ -245,9 +245,9 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 	}
 }
 
-// AddHandoverAdvice extends a non-nil err if a member has shut down without handing over its data, and
-// Options.Owners is not set. It advises setting that option, which makes stopping nodes hand over their data. That
-// matters in deployments where a stopped node never returns.
+// AddHandoverAdvice adds to err the advice to set Options.Owners, which makes stopping nodes hand over their data.
+// Deployments need that option if stopped nodes never return. The advice is added only if the option is unset and a
+// member has shut down while holding data. A nil err stays nil.
 func AddHandoverAdvice(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err

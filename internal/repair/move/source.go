@@ -178,16 +178,19 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, partition int
 	case m.store.Damage.IncompletePartitions().Has(partition):
 		return errs.Damaged
 	case v.Moving(partition) && m.store.Watermark.MayHaveBeenLostInRestart():
-		// The reply must say up to what time this node has treated TTLs as expired, but the node forgot that time
-		// in a recent restart. Make the requester retry until the local clock is certain to have passed the
-		// forgotten time.
+		// Make the requester retry, because this node has just restarted. The reply must say up to what time this
+		// node has treated TTLs as expired, and the restart may have lost that time. Once the clock has certainly
+		// passed the lost time, the node can answer again.
 		return errs.Overloaded
 	case q.Promise > m.store.Clock.TimestampAtNowPlus(0):
 		return errs.ClockSkew
 	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.ForPartition(partition).Promised):
-		// The requester has lost data, possibly including writes up to the timestamp q.Promise that are still on
-		// their way here. Reject those writes from now on. Otherwise one could arrive too late to be copied, and
-		// complete a quorum that counts the requester's lost copy.
+		// The requester has lost data, so reject writes with timestamps up to q.Promise from now on. Otherwise a
+		// write could succeed with too few copies:
+		//
+		//  1. The requester acknowledges a write, and then loses it.
+		//  2. It copies the partition from this node, which the write has not reached yet.
+		//  3. This node receives and acknowledges the write. The coordinator counts two copies, but only one exists.
 		if _, err := m.store.Horizons.AdvanceClosedTimestamp(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
 			return err
 		}
