@@ -110,9 +110,9 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 }
 
 const (
-	// unknownMembersWait is how long a starting node waits to hear from other members if its saved membership lists
-	// no other voter. That list may come from an old backup. The wait is skipped if nothing suggests that other
-	// members exist.
+	// unknownMembersWait is how long a starting node that seems to be the only voter waits to hear from other
+	// members. Its directory may be an old copy from before they joined. The wait applies only if the node's seeds
+	// or its member list may include another node.
 	unknownMembersWait = bootstrapWait * 3 / 4
 	// redialWait is how long a node started from a backup waits to hear from other members if the backup lists no
 	// other voter. It gives running members time to reconnect.

@@ -67,8 +67,8 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 			}
 			n.Peer.NoteAnswer(sent)
 			if n.Peer.UsualRoundTrip() == 0 {
-				// Measure the round-trip time again. With so few samples, one process pause could have distorted
-				// the estimate.
+				// Take an extra sample of the round-trip time, because there are still too few to compute a median.
+				// Until then, one process pause can distort the estimate.
 				n.Peer.Ping()
 			}
 			c.recordTimeReply(n.ID, body, run.Since(sent))
@@ -135,9 +135,9 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	return reply
 }
 
-// recordMemberIncarnation helps a member to detect that its disk was rolled back. It remembers the timestamp that
-// the member's current process has saved, and returns the highest one that its earlier processes reported. The
-// member's disk should hold at least that timestamp.
+// recordMemberIncarnation remembers the timestamp that a member's current process reports as saved on disk. It
+// returns the highest timestamp that the member's earlier processes reported. If the member's disk held a lower
+// timestamp at startup, the disk was rolled back.
 func (c *clockMonitor) recordMemberIncarnation(uid uint64, current memberIncarnation) (highestEarlierTimestamp uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -100,8 +100,9 @@ func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate
 	return best
 }
 
-// clampToErrorInterval returns the value within e.offset ± e.uncertainty that is closest to agreedOffset. The
-// agreed clock offset thus changes only if the measurement e contradicts it, and not because of measurement noise.
+// clampToErrorInterval returns the value within e.offset ± e.uncertainty that is closest to agreedOffset. This
+// keeps measurement noise from changing the clock offset in use. For example, a measurement of 100 ± 10 ms leaves
+// an offset of 95 ms unchanged, but raises one of 70 ms to 90 ms.
 func (e clockOffsetEstimate) clampToErrorInterval(agreedOffset time.Duration) time.Duration {
 	return min(max(agreedOffset, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
@@ -285,9 +286,11 @@ func (c *clockMonitor) expireReadingsLocked() {
 	maps.DeleteFunc(c.mu.sample.rejectedAt, isStale)
 }
 
-// compareClockWithMajorityLocked compares the local wall clock with recent readings of the voters' clocks, and updates
-// c.offset and c.agreed. It reports whether the local clock is close to a majority of the clocks. The local clock
-// may have jumped, so it must be close both now and when the readings were taken.
+// compareClockWithMajorityLocked reports whether the local wall clock is close to a majority of the voters' clocks,
+// judging by recent readings. It also updates the clock correction and the majority's time.
+//
+// Each reading is compared twice, as of when it was taken and as of now, because the local clock may have jumped in
+// between.
 func (c *clockMonitor) compareClockWithMajorityLocked() (confirmed bool) {
 	c.expireReadingsLocked()
 	wall := c.cluster.life.Clock()
@@ -402,10 +405,11 @@ func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.MajorityTime {
 }
 
 // countRespondingVoters returns how many voters have recently reported their time, including this node if it votes.
-// In a large cluster only a sample is polled, so the count includes every voter that has not rejected this node.
-//
-// On a new node, the result is 0 until all live voters have replied. The node's clock must start above the
-// cluster's highest timestamp, and any voter may hold that timestamp.
+// There are two exceptions:
+//   - A large cluster polls only a sample of the voters. Every voter then counts, unless it has rejected this node
+//     as a duplicate.
+//   - On a new node, the result is 0 until all live voters have replied. The node's clock must start above the
+//     cluster's highest timestamp, which any voter may hold.
 func (c *clockMonitor) countRespondingVoters() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -113,11 +113,12 @@ func (r *duplicateNodeError) Error() string {
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 
-// stopServingIfDuplicate permanently stops this process from serving if it cannot become ready because another
-// process has the same node ID. Otherwise this process would take over whenever the other one restarts.
+// stopServingIfDuplicate permanently takes this process out of service if another process with the same node ID
+// keeps it from becoming ready. If this process kept waiting, it would take the other's place as soon as the other
+// restarted.
 //
-// The conflict must have lasted for twice the failure detection timeout, which proves that the other process is
-// alive.
+// It acts only after members have rejected this process for twice the failure detection timeout. Had the other
+// process been dead, they would have noticed by then.
 func (m *membership) stopServingIfDuplicate() error {
 	r := m.recentDuplicateNodeError()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.failureDetectionTime() || m.cluster.Ready() {

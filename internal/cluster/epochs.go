@@ -324,8 +324,8 @@ const expiredValueRetention = 10 * time.Second
 // maxTombstoneGCLag is how far tombstone GC may fall behind before compactions stop waiting for it and discard the
 // contents of expired values themselves.
 //
-// Waiting for GC is preferred, because GC checks the expiry against every owner's clock. Also, such compactions
-// leave empty records behind, which older releases never purge.
+// Waiting is preferred, because GC checks the expiry against every owner's clock. Also, discarding only the
+// contents leaves empty records behind, which older releases never purge.
 const maxTombstoneGCLag = time.Minute
 
 // A monotonicTime estimates the current time without following wall clock jumps. It advances with the monotonic

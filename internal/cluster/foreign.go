@@ -41,8 +41,9 @@ type seedDiscovery struct {
 	// metMember is set once this node has encountered a member of any cluster. It will not bootstrap a cluster
 	// after that.
 	metMember bool
-	// memberBoots is the set of seeds that have sent a message as a member of some cluster, keyed by process ID
-	// (transport.Identity.Boot). It catches seeds that joined a cluster after their handshake with this node.
+	// memberBoots holds the process IDs (transport.Identity.Boot) of the seeds that have sent a message as a member
+	// of some cluster. A seed may join a cluster after connecting to this node, so its handshake alone would not
+	// show that it is a member.
 	memberBoots map[uint64]bool
 }
 
@@ -328,8 +329,9 @@ func (m *membership) disconnectOtherClusters() {
 // retryForeignEpochRequests resends and expires this node's requests for other clusters' member lists. The lists
 // show whether the node belonged to one of those clusters before it lost its disk.
 //
-// A node that has just created a cluster also asks any seed that is in another cluster. It cannot wait to be
-// dialed, because the seed may not know its current address.
+// Normally a request starts when a member of the other cluster dials this node. But the old members may not know
+// this node's current address. A node that has just created a cluster therefore also asks each seed that belongs to
+// another cluster.
 func (m *membership) retryForeignEpochRequests(now time.Time) {
 	if m.cluster.View().isNewSingleNodeCluster() {
 		for _, addr := range m.seeds.addrs() {
@@ -515,9 +517,9 @@ const (
 	// conflictRecheckAfter is the delay before redialing an address that led to another cluster or to a copy of
 	// this node.
 	conflictRecheckAfter = 5 * time.Second
-	// conflictExpiresAfter is how long this node keeps warning about an address after it last led to another
-	// cluster or to a copy of this node. One clean handshake does not end the warning, because peers sometimes omit
-	// their cluster ID.
+	// conflictExpiresAfter is how long this node keeps warning that an address leads to another cluster or to a
+	// copy of this node. It counts from the last handshake that showed the conflict. A successful handshake does
+	// not end the warning sooner, because the peer may merely have omitted its cluster ID.
 	conflictExpiresAfter = 30 * time.Second
 )
 

@@ -232,7 +232,8 @@ func (m *membership) dispatchEvent(in membershipEvent) error {
 	case in.dialedBy != nil:
 		m.requestDialerEpochIfNeeded(now, in.dialedBy)
 	case len(m.pending) > 0:
-		// Drop the event, because the topology agent's earlier state is not on disk yet. The protocol retransmits.
+		// Drop the event, because earlier changes to the membership state are still waiting to be written to disk.
+		// The membership protocol retransmits lost messages.
 	case in.call != nil:
 		return m.applyTopologyEffects(in.call(m.topologyAgentTime(now)))
 	case in.op == replica.OpTopology:

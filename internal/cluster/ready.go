@@ -156,9 +156,9 @@ func (m *membership) updateReadiness() {
 		}
 	}
 	serving, starting := m.cluster.clocks.respondingVoters()
-	// Wait briefly for members that are still starting. If there are more voters than replicas per key, the few
-	// starting members may hold most replicas of some key. Calls for that key would then find no quorum, although
-	// most voters are up.
+	// Wait briefly for members that are still starting, even though most voters are up. With 5 voters and 3
+	// replicas, for example, two starting members may both own the same key. Calls for that key would find no
+	// quorum.
 	if len(starting) > 0 && m.shouldWaitForStartingVoters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
 		return
 	}

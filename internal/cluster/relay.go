@@ -38,9 +38,9 @@ const (
 	// relayedWriteTimeout is how long a relayed write waits for the coordinator to request its result. It allows
 	// for retries of that request.
 	relayedWriteTimeout = 8 * resultRequestTimeout
-	// An owner executes a relayed write only once it also has the coordinator's request for the result.
-	// maxWaitingBytes limits the memory used by the messages that await their counterpart. A message counts as its
-	// length plus messageOverheadBytes.
+	// maxWaitingBytes limits the memory for relay messages that wait at an owner. A relayed write waits for the
+	// coordinator's request for its result, or the request waits for the write. Each message counts as its length
+	// plus messageOverheadBytes.
 	maxWaitingBytes      = 32 << 20
 	messageOverheadBytes = 512
 )

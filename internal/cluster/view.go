@@ -56,7 +56,8 @@ type Node struct {
 
 	// trafficOffset is added to Peer's byte counters, so that the member's totals carry over when Peer is replaced.
 	trafficOffset Traffic
-	// leftEarlier is set if the member announced its shutdown on an earlier connection than Peer.
+	// leftEarlier is set if the member announced its shutdown on a previous connection, which Peer has since
+	// replaced.
 	leftEarlier bool
 }
 

@@ -331,8 +331,8 @@ func NewestByEpoch(dirs []*DirSummary) *DirSummary {
 // OwnedPartitions returns the partitions that can be restored from backup c. newest is the most recent of the
 // backups being restored.
 //
-// A node that joins an empty cluster takes over partitions without copying from their previous owners. Partitions
-// that were taken over in this way after backup c was made are omitted.
+// It omits the partitions that later gained an owner without a data transfer, as happens when a node joins an empty
+// cluster.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }

@@ -135,13 +135,15 @@ func (b *PaxosPromises) makePromiseDurableLocked(ctx context.Context, ballot uin
 	return err
 }
 
-// raiseRangePromisesLocked promises a Paxos ballot for every key in the partitions. This covers promises
-// that the node has lost, or that former owners made. Store.changing must be held.
+// raiseRangePromisesLocked promises a Paxos ballot for every key in the partitions. This covers promises that the
+// node has lost, or that former owners made. Store.changing must be held.
 //
-// Set mayHaveSkippedOwner if a recovery may have skipped an owner, or if another new owner may have copied from an
-// old owner that was lost before this node could. That other node could hold an accepted proposal that this node
-// has never seen. This node then assumes, as after a crash, that unknown proposals up to ballot can still take
-// effect.
+// Set mayHaveSkippedOwner if another owner may hold an accepted proposal that this node has never seen. The node
+// then assumes, as after a crash, that unknown proposals up to ballot can still take effect. Set it in two
+// cases:
+//   - This node may have recovered its data without reading every other owner.
+//   - An old owner was lost during a move. Another new owner may have copied its data in time, while this node did
+//     not.
 func (b *PaxosPromises) raiseRangePromisesLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
@@ -180,8 +182,9 @@ func (b *PaxosPromises) AdmitPrepare(epoch, token, ballot uint64) (status replic
 	case ballot <= s.Horizons.ForPartition(p).Promised:
 		return replica.Superseded, s.Horizons.ForPartition(p).Promised
 	case ballot <= s.Clock.PreviousRunCeiling() && place.Alone():
-		// Reject a ballot from before the restart, whose promise may have been lost. Tombstone GC normally makes a
-		// partition reject such old timestamps, but it does not run on an empty single node.
+		// Reject a ballot from before the restart, because this node may have forgotten a higher promise. The
+		// closed timestamp, checked above, normally rejects old ballots. On an empty single node, however,
+		// tombstone GC does not run, so the closed timestamp never advances.
 		return replica.Superseded, s.Clock.PreviousRunCeiling()
 	}
 	return replica.OK, 0
@@ -201,9 +204,9 @@ func (b *PaxosPromises) endStaleLeases(old *Place) {
 
 // MustWaitForClock reports whether a request with the given timestamp should be delayed instead of rejected.
 //
-// Ballots are timestamps. After a crash, this node treats a ballot slightly in the future as promised for all keys.
-// A rejection would make the sender advance its own clock to that future time. To avoid this, requests wait until
-// the current time has reached the ballot.
+// After a crash, this node replaces its lost Paxos promises with a range promise, whose ballot is a timestamp
+// slightly in the future. If it rejected a lower request, the sender would retry above that ballot, and so push its
+// own clock into the future. Requests therefore wait until the current time has reached the ballot.
 func (b *PaxosPromises) MustWaitForClock(token, stamp uint64) bool {
 	return !b.AllPromisesBelow(stamp) && stamp <= b.PromisedBallotForRange(token) && b.store.Clock.TimestampAtNowPlus(time.Millisecond) < b.PromisedBallotForRange(token)
 }
@@ -221,14 +224,14 @@ func (b *PaxosPromises) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerDotForReadRepair decides whether to tell a reader that write d, which its read repair has delivered, is
-// already overwritten here. newer is the ID of the overwriting local write, or zero. The result is that ID if d's
-// coordinator may still retry d, and otherwise zero.
+// newerDotForReadRepair returns the dot with which to warn a reader that its read repair of write d is already
+// overwritten here. newer is the overwriting local write, or zero. The result is newer if d's coordinator may still
+// retry d, and otherwise zero.
 //
-// The reader needs this warning to avoid the following anomaly (rule: read-once):
-//   - One read returns d's value, and a second read returns the newer value.
-//   - This node rejects d's delayed request, and the coordinator retries d with a higher timestamp.
-//   - A third read returns d's value again.
+// Without the warning, an overwritten value could come back (rule: read-once):
+//  1. One read returns d's value, and a second read returns the newer value.
+//  2. The original request to write d reaches this node late, and is rejected.
+//  3. The coordinator retries d with a higher timestamp, and a third read returns d's value again.
 func (b *PaxosPromises) newerDotForReadRepair(token uint64, d, newer vclock.Dot) vclock.Dot {
 	retryClass := paxos.RetryClassOf(d)
 	mayBeStampedAgain := !d.Strong() && retryClass != paxos.LowLevel
@@ -286,8 +289,8 @@ func (b *PaxosPromises) discardObsoletePromises(thorough bool) {
 	s.changing.Lock()
 	s.barrier.Drain()
 	s.changing.Unlock()
-	// Wait for the writes in flight, which must still be checked against the promises that are about to be
-	// discarded.
+	// Wait for the writes in flight before discarding the promises. A write is checked against Paxos promises only
+	// when it completes, so it could otherwise escape a promise that should reject it.
 	_ = s.tree.ApplySync(nil)
 	b.ForgetPromises(run.Now(), obsolete)
 }

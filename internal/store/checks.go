@@ -29,8 +29,8 @@ type (
 		store *Store
 		writeID
 	}
-	// writeWasPaxosInputKey records that a Paxos write read this write, and then became the key's newest version at a
-	// replica.
+	// writeWasPaxosInputKey records that a write is the parent write of a Paxos write that became a replica's
+	// newest version.
 	writeWasPaxosInputKey writeWasNewestKey
 	// writeArrivedSupersededKey records that a replica already had a newer version of the key when the write arrived.
 	writeArrivedSupersededKey writeWasNewestKey

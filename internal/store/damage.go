@@ -59,11 +59,10 @@ type DataLoss struct {
 	losses uint64
 }
 
-// MinRecoveryDelay returns the minimum time between a data loss and its recovery. It has two purposes:
-//   - The timestamps of the lost records may be up to MaxClockOffset in the future, and every clock must pass them
-//     first.
-//   - A replica must not lose and recover data unnoticed between two requests of the same read, so the delay is
-//     longer than a typical read.
+// MinRecoveryDelay returns the minimum time between a data loss and its recovery. The delay has two purposes:
+//   - It lets every clock pass the timestamps of the lost records, which may be up to MaxClockOffset in the future.
+//   - It lets a quick read rely on a replica's earlier answer. If the read takes less than the delay, the replica
+//     cannot have both lost data and recovered between two of the read's requests.
 func (d *DataLossTracker) MinRecoveryDelay() time.Duration {
 	return max(2*d.store.life.MaxClockOffset, time.Second)
 }
@@ -167,9 +166,9 @@ func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 	}
 	err := s.Horizons.ResetHorizons(partitions)
 	if err == nil && partitions.Len() > 0 {
-		// Stop retaining tombstones for the backup archive, because the retained set can no longer be trusted to be
-		// complete. Tombstones that were lost with the data cannot be recovered once the other owners have purged
-		// their copies.
+		// Stop keeping tombstones for a later upload to the archive. That upload would need all of them, but the
+		// lost data may have included some. Recovery cannot fetch those again if the other owners have already
+		// purged them.
 		err = s.Hold.Release()
 	}
 	if err == nil {
@@ -202,8 +201,8 @@ func (d *DataLossTracker) RecoveryDelay(l DataLoss) time.Duration {
 
 // ClearLossesOfUnownedPartitions clears the data loss markers of partitions that this node does not store.
 func (d *DataLossTracker) ClearLossesOfUnownedPartitions() error {
-	// Block epoch changes. Otherwise a partition could be assigned to this node just before its data loss marker is
-	// cleared.
+	// Block epoch changes. Otherwise this node could become the owner of a partition between the ownership check
+	// and the clearing. It would then treat the partition's incomplete data as complete.
 	d.store.changing.Lock()
 	defer d.store.changing.Unlock()
 	ranges := d.store.tree.Damaged()
@@ -233,8 +232,8 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 			return err
 		}
 	}
-	// The node may have forgotten up to what timestamp it agreed to reject writes for tombstone GC. To be safe,
-	// reject writes up to the time of the loss or up to the GC horizon, whichever is later.
+	// The node may have lost its closed timestamps, up to which it agreed to reject writes. Replace each with a
+	// safe value: the time of the data loss or the partition's GC horizon, whichever is later.
 	for p := range partitions.All() {
 		t.advanceClosedTimestamp(p, max(l.UpTo, horizons[p].Stamp))
 		t.gcHorizons[p].Store(horizons[p].Stamp)
@@ -398,9 +397,9 @@ func (d *DataLossTracker) close() error {
 // IsReplacingLostNode reports whether this node has replaced a member that lost its directory, and is still
 // recovering the data.
 //
-// Such a node rejects writes to each partition until it has recovered that partition. The old node may still be
-// alive, and the two must not both count towards quorums. After recovery, enough owners know that the old node was
-// replaced.
+// A replacement rejects client writes to a partition until it has recovered that partition. The old node may still
+// be running. If both nodes counted as the same owner, two quorums could have no node in common. After recovery,
+// enough owners know that the old node was replaced.
 func (d *DataLossTracker) IsReplacingLostNode() bool { return d.unwritable.Load() != nil }
 
 func (d *DataLossTracker) isUnwritable(partition int) bool {

@@ -72,8 +72,8 @@ func HorizonDot(stamp uint64) vclock.Dot {
 // (Promised), and tombstones may be purged up to the GC horizon (Recorded).
 func (h *GCHorizons) ForPartition(partition int) replica.Horizon {
 	t := h.currentTable()
-	// The returned GC horizon must never exceed the returned closed timestamp, up to which writes are rejected.
-	// Load the horizon first, so that this holds even if both advance between the two loads.
+	// Load the horizon before the closed timestamp. In the opposite order, tombstone GC could advance both between
+	// the two loads, and the result would have a horizon above its closed timestamp.
 	recorded := t.gcHorizons[partition].Load()
 	return replica.Horizon{Promised: t.closed[partition].Load(), Recorded: recorded}
 }
@@ -234,9 +234,9 @@ func (h *GCHorizons) purgeableUpTo(token uint64) vclock.Dot {
 	if held := h.store.Hold.PinnedPosition(); held != nil && len(held.Horizons) == len(t.purgeable) {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
-	// Let an idle single-node cluster purge by the wall clock. Its GC horizon advances only with writes, so expired
-	// values would otherwise stay forever. A busy node must not do this, because a running call may still depend on
-	// a recent record.
+	// On an idle single-node cluster, let the wall clock decide what may be purged. The GC horizon advances only
+	// with writes, so values that expire after the last write would otherwise stay forever. A busy node keeps to
+	// the horizon, because a running call may still depend on a recent record.
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}

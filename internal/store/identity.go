@@ -59,9 +59,9 @@ func (s *LocalNode) LastWriterWinsActor(retryClass paxos.RetryClass) (writerID u
 // CausalActor returns the writer ID that this node uses in version vectors. The ID is replaced whenever data is
 // lost.
 //
-// Last-writer-wins writes use a different ID. A version vector entry implies that all earlier writes with the same
-// ID were seen. With a shared ID, a causal write would therefore overwrite last-writer-wins writes that it never
-// saw.
+// Last-writer-wins writes use a different ID. Suppose that both kinds shared the ID A. A causal write at time 9
+// would carry the version vector entry (A, 9), which covers all of A's earlier writes. It would overwrite a
+// last-writer-wins write from time 8, even if it had never seen that write.
 func (s *LocalNode) CausalActor() (writerID uint64) { return s.causalActor.Load() }
 
 // replaceCausalActor picks a new writer ID for causal writes, and returns an upper bound on the timestamps written

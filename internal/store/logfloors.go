@@ -13,8 +13,9 @@ import (
 
 const (
 	keyLogFloors = "archive/floors" // the savedTimestampBounds, as JSON
-	// keyLateWrite is the prefix of the keys that record writes with old timestamps. The suffix n means that a
-	// write's timestamp was less than 2^n below UnarchivedTimestampBounds.threshold.
+	// keyLateWrite is the prefix of the system keys that record how old a late write was, for example a delivered
+	// hint. The key "archive/late/10" means that a write's timestamp was below UnarchivedTimestampBounds.threshold
+	// by less than 2^10.
 	keyLateWrite = "archive/late/"
 	// maxLogFloors limits the length of UnarchivedTimestampBounds.saved. At the limit, the second oldest entry is dropped.
 	maxLogFloors = 8
@@ -67,8 +68,8 @@ func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 		return nil
 	}
 	l.saved = state.Floors
-	// Save the state again under the current start count. A failure is safe: the next start sees an outdated count
-	// and ignores the state.
+	// Save the bounds again, because a starting node trusts only bounds that its immediately preceding run saved.
+	// If this write fails, the next start ignores the bounds, which is safe.
 	_ = l.writeLocked()
 
 	floors := slices.Clone(l.saved)
@@ -96,11 +97,12 @@ func (l *UnarchivedTimestampBounds) RaiseLateWriteThreshold(stamp uint64) error 
 }
 
 // Save durably records a lower bound on the timestamps of unarchived records, replacing any earlier bound for
-// bound.Stream. The caller must call RaiseLateWriteThreshold(bound.Stamp) first, and only after it has returned
-// choose the log position bound.Through.
+// bound.Stream. The caller must first take these steps, in order:
+//  1. Call RaiseLateWriteThreshold(bound.Stamp).
+//  2. Choose the log position bound.Through.
 //
-// Save does nothing if the node is missing data, or has lost any since began was obtained. Recovered records bypass
-// the WAL, so they could violate the bound unnoticed.
+// Save does nothing if the node is missing data, or has lost any since the caller called Store.EpochAndLossCount.
+// Recovery bypasses the WAL, so it could store a record older than the bound without anyone noticing.
 func (l *UnarchivedTimestampBounds) Save(bound UnarchivedTimestampBound, began EpochAndLossCount) error {
 	s := l.store
 	l.saving.Lock()
@@ -134,9 +136,9 @@ func (l *UnarchivedTimestampBounds) writeLocked() error {
 	return l.store.Keys.Set(BytesKeyUpdate(keyLogFloors, text))
 }
 
-// appendLateWriteMarker checks whether batch has a timestamp at or below threshold. If so, it appends a system record
-// that says how far below, so that the archive upload after a crash reaches back far enough. The caller must have
-// entered Store.barrier.
+// appendLateWriteMarker appends a marker record to batch if any of its timestamps is at or below threshold. After a
+// crash, the node uploads only recent records to the archive, and would miss such an old one. The marker says how
+// much further back that upload must begin. The caller must have entered Store.barrier.
 func appendLateWriteMarker(batch []lsm.Record, threshold uint64) []lsm.Record {
 	lowest := threshold + 1
 	for i := range batch {

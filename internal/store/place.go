@@ -68,8 +68,8 @@ func newPlace(epochs []*topology.Epoch, uid uint64) *Place {
 func (pl *Place) Gains() (incomingPartitions ring.Set) { return pl.Held.Without(pl.Owned) }
 
 // canRecoverWithoutAllOwners reports whether any of the partitions can be recovered without reading every other
-// owner. Recovery must read at least one peer from each possible write majority. With up to 3 replicas, that means
-// reading all peers.
+// owner. That takes more than 3 replicas. With 3, a write that this node has lost may survive on only one of the
+// two peers, so recovery must read both.
 func (pl *Place) canRecoverWithoutAllOwners(partitions ring.Set) bool {
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool { return len(pl.Ring.Owners(int(p))) > 3 })
 }
@@ -101,9 +101,9 @@ func (pl *Place) Alone() (isOnlyMember bool) {
 	return pl != nil && len(pl.Members) == 1 && pl.Self == 0
 }
 
-// hasMissedNodeJoins reports whether this node's directory is an old copy from before other nodes joined. That is
-// the case if the node is the sole member in pl, and next is more than one epoch newer than pl. A sole member
-// creates the following epoch itself, so an up-to-date directory could not have skipped that epoch.
+// hasMissedNodeJoins reports whether this node's directory is an old copy from before other nodes joined. Suppose
+// that the node is the only member in epoch 5 (pl), and now learns of epoch 7 (next). Only this node can have
+// created epoch 6, so an up-to-date directory would contain that epoch.
 func (pl *Place) hasMissedNodeJoins(next *Place) bool {
 	return pl.Alone() && next.Number > pl.Number+1
 }

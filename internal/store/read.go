@@ -56,8 +56,9 @@ func (c *LocalRecord) NeedsConfirmationForRead(q *replica.Request) bool {
 	if (c.Contested && defences.ContestedReads) || (c.Missed && !q.Repair) {
 		return true
 	}
-	// A value proposed by Paxos is final only once a majority has accepted it. This node cannot assume that the
-	// value is final if the key has an unfinished Paxos round, or if a Paxos promise was discarded during the read.
+	// A value proposed by Paxos is final only once a majority has accepted it, so it needs confirmation while the
+	// key has an unfinished Paxos round. It also does if promises were discarded during the read, because one of
+	// them may have belonged to such a round.
 	return (c.Contested || c.PromiseDropped) && paxos.HasValueProposedByPaxos(&c.Record)
 }
 

@@ -143,8 +143,8 @@ func (s *Store) prepareDirForOldData(oldDataDir string, epochToJoin *topology.Ep
 func (s *Store) deleteDataOfEarlierRejoin(oldDataDir, currentColdDir string) error {
 	fsys := s.cfg.FS
 	if _, err := fsys.Stat(DataDir(oldDataDir)); errors.Is(err, fs.ErrNotExist) {
-		// An operator may have moved the old data elsewhere to preserve it. That copy would still refer to its
-		// tables on cold storage, so do not delete them.
+		// The old data is not here, perhaps because an operator has moved it elsewhere to preserve it. Keep its
+		// tables on cold storage, which the moved directory would still need.
 		return nil
 	}
 	cold, _ := readFile(fsys, path.Join(oldDataDir, coldDirFileName))

@@ -75,11 +75,12 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	return former.horizons
 }
 
-// LastValidGCHorizons returns the tombstone GC horizons to send to peers, which use them to check whether their own
-// data is outdated.
+// LastValidGCHorizons returns the tombstone GC horizons to send to peers. A peer uses them to check whether its
+// data directory is an old copy.
 //
-// If this node's data is outdated too, its current horizons have been reset to 0. It then returns the earlier
-// values, so that a peer with even older data still notices and is not used for recovery.
+// If this node's own directory is an old copy, recovery resets its horizons to 0, so the result holds the values
+// from before the reset. Otherwise a peer with an even older copy would pass its check, and could be used as a
+// source for recovery.
 func (h *GCHorizons) LastValidGCHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
@@ -101,8 +102,9 @@ func (s *Store) markDirectoryStale() error {
 	before := s.tree.Damaged()
 	next := staleDirState{horizons: s.lastValidGCHorizons(before)}
 	if s.Place().Alone() {
-		// The GC horizons date from when this node was the only member, and say nothing about writes that later
-		// members accepted. Discard them. Otherwise those writes, being absent here, would be taken for deleted.
+		// Discard the GC horizons, because this copy of the directory predates the other members. They may have
+		// accepted writes below those horizons that this node never saw. A key that is absent below the horizon
+		// counts as deleted, so those writes would be mistaken for deleted keys.
 		clear(next.horizons)
 	}
 	if err := s.tree.Doubt(0, LastToken, false); err != nil {

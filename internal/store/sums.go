@@ -128,10 +128,11 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 	return all
 }
 
-// trimToNewGCHorizon is called after anti-entropy has synchronized the partitions' replicas up to horizon. It
-// drops the checksums of older records, and marks the remaining checksums as valid for comparison. Records that
-// were never counted no longer matter, because all replicas now have them. It does nothing if the epoch changed or
-// data was lost in the meantime.
+// trimToNewGCHorizon drops the checksums of the records up to horizon, and marks the remaining checksums as valid
+// for comparison. It does nothing if the epoch has changed or data was lost since the snapshot in began.
+//
+// Call it after anti-entropy has synchronized the partitions' replicas. The checksums may omit records, for example
+// those from before a restart. That no longer matters, because all replicas now have those records.
 func (s *PartitionChecksums) trimToNewGCHorizon(partitions ring.Set, horizon uint64, began EpochAndLossCount) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -176,12 +176,12 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 	return Handled
 }
 
-// needsRetryTracking reports whether this node must keep track of rec becoming the key's newest version here. Once
-// that has happened, a reader may have seen the write. The coordinator needs to know this, because retrying such a
-// write with a new timestamp could apply it twice (rule: plain-once).
+// needsRetryTracking reports whether this node must remember if rec becomes the newest version of its key. A
+// coordinator needs to know that before it retries a write with a new timestamp. If a reader has already seen the
+// first attempt, the retry could apply the write twice (rule: plain-once).
 //
-// This applies to last-writer-wins and Paxos writes, including copies from repair, until the client's call has
-// timed out.
+// Only last-writer-wins and Paxos writes are tracked. A copy that arrives through repair is tracked too, unless the
+// client's call has already timed out.
 func (s *Store) needsRetryTracking(w *WriteBatch, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
@@ -216,8 +216,8 @@ func (s *Store) CheckAcceptsWrites() replica.Status {
 	s.Clock.MarkInUse()
 	asyncNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
 	if asyncNotRecorded && !s.Place().Alone() {
-		// Reject writes until the full disk has room for the flag that says that this node syncs asynchronously.
-		// Without that flag, the node would not know after a crash that it may have lost acknowledged writes.
+		// The disk is so full that the node could not yet record that it syncs asynchronously. Reject writes until
+		// it has. Otherwise, after a crash, the node would not know that it may have lost acknowledged writes.
 		return replica.NoSpace
 	}
 	admitted := s.JoinFence.admitWrite()
@@ -333,11 +333,11 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	return replica.ManyAnswer{Dot: s.Ballots.newerDotForReadRepair(token, d, newer)}
 }
 
-// RejectionForForgottenPromises returns the reply that rejects a read repair of write d because it may conflict
-// with a Paxos promise that this node has forgotten, for example in a restart.
+// RejectionForForgottenPromises returns a reply that rejects the read repair of write d. It is used when this node
+// has forgotten Paxos promises, for example in a restart, and one of those ballots may still overwrite d.
 //
-// Unlike other rejections, the reply names d itself as the conflicting write. Reads limited to one data centre
-// ignore rejections of this form.
+// A reader recognizes this kind of rejection because its Dot is d itself. Reads limited to one data centre ignore
+// it.
 func RejectionForForgottenPromises(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
@@ -446,8 +446,8 @@ func (w *WriteBatch) finish(err error) {
 		w.store.Throttle.RecordWriteEnd(w.Began, w.batch, err)
 	}
 	if err != nil {
-		// The WAL can report a failure on any goroutine, outside a group commit. The caller must then not count on
-		// a call of Config.GroupDone.
+		// Tell the Done callback not to expect a call of Config.GroupDone. The WAL can report a failure on any
+		// goroutine, outside a group commit.
 		w.InGroup = false
 		w.store.recordIfNoSpaceError(err)
 	}

@@ -47,11 +47,11 @@ const briefAbsence = 10 * time.Second
 // Advance returns how long each member has been unreachable after one more tick. isUnreachable is called with each
 // member's index in e.
 //
-// Voters that come and go suggest a network fault rather than dead machines. Whenever a voter disappears or
-// returns, the timers of the other unreachable voters therefore restart.
+// Whenever a voter disappears or returns, the durations of the other unreachable voters start again from zero.
+// Voters that come and go suggest a network fault rather than dead machines.
 //
-// A timer that has passed briefAbsence restarts only if the returning voter was also gone for that long. Otherwise
-// one machine that stalls now and then could keep a dead owner from ever being replaced.
+// A duration above briefAbsence is an exception. It starts again only when another voter returns after more than
+// briefAbsence. Otherwise one machine that stalls now and then could keep a dead owner from ever being replaced.
 func (a UnreachableDurations) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) UnreachableDurations {
 	next := UnreachableDurations{}
 	changed := false

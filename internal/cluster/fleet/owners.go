@@ -32,8 +32,8 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 			owners++
 			ownerBytes = max(ownerBytes, p.members[i].UsedBytes)
 		}
-		// Count the members that are already assigned data, so that extra owners added by an operator are kept.
-		// They are dropped only when the policy's number of owners changes.
+		// Keep as many owners as are already assigned data, because an operator may have added more than the policy
+		// asks for. The extra owners are dropped only when Policy.Owners changes.
 		if p.next[i].Goal.Weight > 0 && !p.next[i].Leaving && p.policy.Owners == p.Policy.Owners {
 			wanted++
 		}
@@ -41,9 +41,9 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	replicas := cmp.Or(p.GoalN, p.Ring.N())
 	minOwners := max(p.policy.Owners, replicas)
 	ranks := map[int]ownerRank{}
-	// kept is the minimum number of owners to retain, even if that means retaining stopping or unreachable ones. It
-	// is normally the replication factor. If no member is healthy, moving data gains nothing, so the configured
-	// number of owners is retained.
+	// Decide how many owners must remain, even if some of them are stopping or unreachable. Normally one per
+	// replica is enough. If no member is healthy, keep the full configured number, because moving data between
+	// unhealthy members gains nothing.
 	kept := minOwners
 	for _, i := range centreMembers {
 		ranks[i] = p.rankMember(i, ownerBytes)
@@ -87,8 +87,9 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	}
 }
 
-// pickBestRanked picks owners from the candidates, best rank first. A candidate of rank r is picked only while
-// there are fewer than slots[r] owners in total.
+// pickBestRanked picks owners from the candidates, best rank first. slots gives, for each rank, the total number of
+// owners at which picking stops. For example, if slots[rankStopping] is 3, a stopping member is picked only while
+// fewer than 3 owners have been chosen.
 func (p *rolePlanner) pickBestRanked(candidates []int, ranks map[int]ownerRank, slots [rankIneligible + 1]int) (chosen []int) {
 	inZone := map[string]int{}
 	rest := slices.DeleteFunc(slices.Clone(candidates), func(i int) bool { return p.next[i].Leaving })

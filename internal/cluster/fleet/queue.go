@@ -35,11 +35,12 @@ func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 }
 
 // ShouldRestartMove reports whether to restart the running partition move in order to include owners that have
-// begun to shut down in the meantime. Without a restart, those owners must wait for the next move.
+// begun to shut down in the meantime. It picks the choice with the shorter delay:
+//   - With a restart, the stopping owners lose the time that they have waited so far.
+//   - Without a restart, the owners that were left out must wait for the running move to end.
 //
-// A restart wastes the time that the stopping owners have waited so far. It is chosen if that time is shorter than
-// the running move's remaining time. The estimate assumes that a move takes half the shutdown grace period. If
-// moves take less than that, either choice finishes in time.
+// It assumes that a move takes half the shutdown grace period. If moves are faster, two of them fit into that
+// period, and either choice finishes in time.
 func (q *HandoverQueue) ShouldRestartMove(now time.Time, e *topology.Epoch, grace time.Duration) bool {
 	if e.Move == nil {
 		return false

@@ -15,9 +15,9 @@ import (
 // reconnect, and much shorter than a shutdown grace period.
 const urgentReplaceAfter = 3 * time.Second
 
-// successorTimeout applies to a standby that is taking over a stopping owner's data. If a majority cannot reach the
-// standby for this long, another standby is chosen. The timeout outlasts one missed poll, because the stopping
-// owner may not have time to send its data a second time.
+// successorTimeout is how long a standby may be unreachable by a majority while it takes over a stopping owner's
+// data. After that, another standby is chosen. One missed poll must not be enough: switching restarts the transfer,
+// and the owner may have to exit before a second transfer ends.
 const successorTimeout = time.Second
 
 // A rolePlanner holds the inputs and the partial result of one PlanRoles call.

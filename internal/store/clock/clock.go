@@ -21,9 +21,9 @@ import (
 // a new bound about this often. After a crash, the node waits at most this long for the time to pass the bound.
 const ceilingAhead = 2 * time.Second
 
-// Writes stall if the clock reaches the upper bound on timestamps that it has saved on disk. On a slow disk, the
-// bound is therefore set further ahead: by the duration of ceilingAheadSyncs syncs, up to maxCeilingAhead. A new
-// bound is saved when half of that time is left, which is enough even if the sync takes twice as long as usual.
+// These constants set how far ahead the clock saves its upper bound on timestamps when the disk is slow. Writes
+// stall if the clock reaches the bound before the next one is synced. With syncs of 3 s, for example, the bound is
+// 12 s ahead and is renewed when 6 s are left. That suffices even if the sync takes twice as long as usual.
 const (
 	ceilingAheadSyncs = 4
 	maxCeilingAhead   = 30 * time.Second
@@ -156,8 +156,9 @@ func (c *Clock) TimestampAtNowPlus(offset time.Duration) uint64 {
 // StampAheadOfWallClock returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
 // back to TimestampAtNowPlus.
 //
-// Use this method to choose a timestamp to advance the clock to. Just after startup, TimestampAtNowPlus counts from
-// the last timestamp instead of the wall time, so the leads of repeated advances would add up.
+// Prefer this method if the clock will be advanced to the result. Just after startup, TimestampAtNowPlus may count
+// from the last timestamp instead of the wall time. Three quick advances with a lead of 10 ms would then put the
+// clock 30 ms ahead.
 func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.PhysicalTime().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
@@ -404,9 +405,9 @@ func (c *Clock) RaiseCeilingAboveLastStamp() error {
 
 // nextCeiling returns the upper bound on timestamps to save next, normally stamp plus timestampCeilingHeadroom.
 //
-// After a crash the clock resumes from its saved bound, and so starts ahead of real time. That skew is subtracted
-// from the headroom. Otherwise each restart in a crash loop would add to the skew, and the cluster would adopt the
-// skewed time when all members restart.
+// The headroom is smaller just after a crash. The clock resumes from its saved bound, which may be 2 s ahead of
+// real time. With the full headroom, the next bound would be 4 s ahead, and each further crash would add to the
+// skew. If all members restarted, the cluster would adopt the skewed time.
 func (c *Clock) nextCeiling(stamp uint64) TimestampCeiling {
 	lead := c.timestampCeilingHeadroom()
 	return TimestampCeiling{
@@ -444,9 +445,9 @@ func (c *Clock) Close() error {
 
 // saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.
 func (c *Clock) saveCeilingLocked(ceiling TimestampCeiling) error {
-	// Compute a timestamp below which the clock will never restart. Peers use it to detect a rollback of this
-	// node's disk. ceiling.Stamp gives no such guarantee, because Close lowers the saved ceiling to the last
-	// timestamp in use.
+	// Compute the timestamp for MinStampAfterRestart. Peers remember it, and a restart from a lower timestamp is
+	// taken as a sign that the disk was rolled back. The new ceiling would be too high for this purpose, because a
+	// clean shutdown lowers it to the last timestamp in use.
 	reached := min(c.Last(), ceiling.Stamp)
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)

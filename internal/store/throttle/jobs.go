@@ -78,11 +78,11 @@ func (t *Throttle) ChargeWrittenBytes(job pace.JobKind, bytes int) (requiredPaus
 	return wait
 }
 
-// MaxWALBatchBytes returns how many bytes a background job may write to the WAL per batch, up to fullSize. A throttled
-// job gets smaller batches, because client writes queue behind each batch.
+// MaxWALBatchBytes returns how many bytes a background job may write to the WAL per batch, up to fullSize. A
+// throttled job gets smaller batches, because client writes queue behind each batch.
 //
-// The size is not reduced below the job's allowed rate times the WAL latency. The job writes one batch at a time,
-// so with smaller batches it could not reach that rate.
+// Batches stay large enough for the job to reach its allowed rate with one batch in flight. At 1 MB/s and a WAL
+// latency of 100 ms, for example, the job needs batches of 100 kB.
 func (t *Throttle) MaxWALBatchBytes(job pace.JobKind, fullSize int) int {
 	rate := min(t.AllowedPace(job).LogRate, backgroundRate)
 	duringOneWrite := int64(float64(rate) * t.WriteDelay().Seconds())

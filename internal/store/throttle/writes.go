@@ -111,16 +111,17 @@ func (t *Throttle) WriteDelay() time.Duration {
 
 func statsIntervalNumber(now time.Time) int64 { return now.UnixNano() / int64(collectInterval) }
 
-// collectWriteStatsIfDue collects the shards' write statistics, at most once per collectInterval. If t.mu is held, it leaves
-// the work to a later call. Otherwise all writers would queue for t.mu at the start of each interval.
+// collectWriteStatsIfDue collects the shards' write statistics, at most once per collectInterval. It leaves the
+// work to a later call if t.mu is held. Waiting for the lock would make all writers queue at the start of each
+// interval.
 func (t *Throttle) collectWriteStatsIfDue(now time.Time) {
 	if statsIntervalNumber(now) == t.collectedIn.Load() {
 		return
 	}
 	locked := t.mu.TryLock()
 	if locked {
-		// Read the clock again. The caller's time may be the arrival time of a long-delayed write, and using it
-		// would set t.collectedIn back to an earlier interval.
+		// Read the clock again, because the caller may have passed the arrival time of a long-delayed write. With
+		// that old time, the collection would be recorded under an interval that has already ended.
 		t.collectWriteStatsIfDueLocked(run.Now())
 		t.mu.Unlock()
 	}
@@ -129,8 +130,9 @@ func (t *Throttle) collectWriteStatsIfDue(now time.Time) {
 // collectWriteStatsIfDueLocked is like collectWriteStatsIfDue, but t.mu must be held. It must precede each use of
 // t.mu.state.
 func (t *Throttle) collectWriteStatsIfDueLocked(now time.Time) {
-	// Collect the statistics once per interval. A time in the interval just before the last collection does not
-	// count as a new interval: the caller merely read the clock shortly before that collection.
+	// Collect the statistics once per interval. Also skip a caller whose time is one interval behind the last
+	// collection. That caller read the clock just before the interval ended, and another goroutine has collected
+	// since.
 	if behind := t.collectedIn.Load() - statsIntervalNumber(now); behind < 0 || behind > 1 {
 		t.collectWriteStatsLocked(now)
 	}
