@@ -30,15 +30,16 @@ func Abs(fsys FS, name string) string {
 
 func absolutePath(name string) (string, error) {
 	if filepath.VolumeName(name) != "" || strings.HasPrefix(filepath.ToSlash(name), "/") {
-		// This is a Windows path that lacks only the drive or only the directory.
+		// This is a partly relative Windows path, such as \data (on the current drive) or C:data (in the working
+		// directory of drive C).
 		return filepath.Abs(name)
 	}
 	dir, err := os.Getwd()
 	if err != nil {
 		return "", err
 	}
-	// The working directory's name may contain a symbolic link. Resolve it, because the link can be changed and has
-	// a different parent than its target.
+	// Resolve symbolic links in the working directory's path. A link could later be pointed elsewhere. Also,
+	// filepath.Join would resolve "../data" against the link's parent instead of the real parent.
 	dir, err = filepath.EvalSymlinks(dir)
 	return filepath.Join(dir, name), err
 }

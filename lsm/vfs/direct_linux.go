@@ -62,9 +62,9 @@ func (f *osFile) AppendDirect(p []byte, off int64) (handled bool, err error) {
 		d.file = nil
 		return false, nil
 	}
-	// A direct write that runs out of resources may have written some pages, but callers take that error to mean
-	// that nothing was written. Retry with buffered I/O, which reports a shortage from the write and a device
-	// failure from the sync.
+	// If the direct write ran out of space or memory, have the caller repeat it with buffered I/O. Callers take
+	// such an error to mean that nothing was written, but a direct write may have written some pages. Buffered I/O
+	// keeps the cases apart: the write reports a shortage, and the sync reports a device failure.
 	if Lacking(osError(err)) {
 		return false, nil
 	}

@@ -187,8 +187,8 @@ func (f *faultyFile) sync(k Kind, do func() error) error {
 // WriteBack bypasses the hook, because it does not change the file.
 func (f *faultyFile) WriteBack(off, n int64) { f.file.WriteBack(off, n) }
 
-// Uncache forwards the page cache hint without calling the hook. The hint matters on a real disk: without it, Linux
-// counts about 90 kB as written for each WAL commit.
+// Uncache forwards the request to drop pages from the page cache, without calling the hook. Ignoring the request
+// would distort measurements on a real disk: Linux would count about 90 kB as written for each WAL commit.
 func (f *faultyFile) Uncache(off, n int64) {
 	if cached, ok := f.file.(interface{ Uncache(off, n int64) }); ok {
 		cached.Uncache(off, n)

@@ -71,8 +71,9 @@ func openHandle(name string, flag int) (handle windows.Handle, err error) {
 	if flag&os.O_CREATE != 0 {
 		disposition = windows.OPEN_ALWAYS // CREATE_ALWAYS would refuse a hidden file.
 	}
-	// "Access denied" is worth retrying only if the file is about to be deleted, not if it is read-only or belongs
-	// to another user. In the first case, reading its attributes fails too.
+	// Windows reports "access denied" for a file that is about to be deleted, which is worth a retry. It reports
+	// the same for a read-only file or another user's file, which is not. To tell them apart, read the file's
+	// attributes, which fails for a file that is being deleted.
 	isBusy := func(err error) bool {
 		if errors.Is(err, windows.ERROR_ACCESS_DENIED) {
 			_, err = windows.GetFileAttributes(wide)

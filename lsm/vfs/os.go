@@ -71,8 +71,8 @@ func (osFS) Stat(name string) (Info, error) {
 func (osFS) Memory() int64                  { return memoryBytes() }
 func (osFS) Free(dir string) (int64, error) { return freeBytes(nativePath(dir)) }
 
-// Lock leaves the file in place when it is released: removing it would let two
-// processes hold locks on two files of the same name.
+// Lock takes an exclusive lock on the named file. Unlocking does not remove the file. If it did, a process that had
+// just opened the old file could lock it, while another process creates and locks a new file of the same name.
 func (osFS) Lock(name string) (io.Closer, error) {
 	f, err := openFixingMode(name, os.O_RDWR|os.O_CREATE)
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
@@ -280,8 +280,9 @@ var zeros [256 << 10]byte
 // writeZeros reserves space by appending zeros up to offset end, for file systems that cannot preallocate. Existing
 // contents are unchanged.
 //
-// Network file systems report a full volume only on sync, so the zeros are synced. Earlier writes are synced first,
-// so that losing them is not mistaken for a lack of space for the zeros.
+// The zeros are synced, because network file systems report a full volume only on sync. Earlier writes are synced
+// separately beforehand. Otherwise one failed sync could lose them too, while the caller would think that only the
+// reservation had failed.
 func (f *osFile) writeZeros(end int64) error {
 	size, err := f.Size()
 	if err != nil || size >= end {

@@ -116,9 +116,9 @@ func makeDir(fsys FS, dir string) error {
 	}
 	err := fsys.SyncDir(parent)
 	if errors.Is(err, fs.ErrPermission) {
-		// A parent that this process may enter but not list (mode 0711) cannot be opened for syncing. Sync dir
-		// instead: journaling file systems write a new directory's entry together with the directory, and an
-		// existing dir was created by someone else.
+		// Sync dir itself, because its parent cannot be opened for syncing, as with mode 0711. If dir is new, a
+		// journaling file system writes the parent's entry along with dir. If dir already existed, someone else
+		// created it.
 		err = fsys.SyncDir(dir)
 	}
 	return err

@@ -18,8 +18,8 @@ type Class uint8
 
 // These are the classes of operations.
 const (
-	// Open is the class of operations that need no permission. They either reveal nothing, or continue a call that
-	// is authorized separately.
+	// Open is the class of operations that skip the usual permission check. Such an operation reveals no data (a
+	// health probe), checks access itself, or continues a call that is authorized separately.
 	Open Class = iota + 1
 	// Status is the class of operations that every authenticated caller may perform. They must not reveal keys.
 	Status

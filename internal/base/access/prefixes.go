@@ -5,14 +5,14 @@ import (
 	"strings"
 )
 
-// A prefixTree is a set of key prefixes stored as a PATRICIA tree, so a lookup compares a key with only one prefix
-// however large the set is. No prefix in the set starts with another, so each is a leaf. A nil tree is the empty
-// set.
+// A prefixTree is a set of key prefixes, stored as a PATRICIA tree (a compressed trie). However large the set is, a
+// lookup compares the key with only one prefix. Every prefix is a leaf, because no prefix in the set starts with
+// another. A nil tree is the empty set.
 type prefixTree struct {
 	// shared is the common start of all prefixes in this subtree. In a leaf it is the whole prefix.
 	shared string
-	// branches holds the node's children. branchBytes[i] is the byte that comes after this node's common prefix in
-	// all entries of branches[i].
+	// branches holds the node's children, and branchBytes the byte that leads to each child. For example, the node
+	// for {"user/a", "user/b"} has the branch bytes 'a' and 'b'.
 	branches    []*prefixTree
 	branchBytes []byte
 }
@@ -62,8 +62,9 @@ func buildPrefixTree(sorted []string) *prefixTree {
 
 func (p *prefixTree) isLeaf() bool { return p != nil && p.branches == nil }
 
-// candidateSubtree returns the only subtree whose entries can be a prefix of name or start with name, or nil. It
-// examines only the bytes at which the tree branches, so the caller must compare the rest.
+// candidateSubtree walks down the tree along name, and returns the subtree where the walk ends, or nil if no branch
+// matches. It compares only the bytes at which the tree branches, so the caller must compare the other bytes of
+// name.
 func (p *prefixTree) candidateSubtree(name string) *prefixTree {
 	for p != nil && !p.isLeaf() && len(name) > len(p.shared) {
 		i := slices.Index(p.branchBytes, name[len(p.shared)])

@@ -17,11 +17,12 @@ const (
 	// counted. After that, the sampling rate halves whenever the number of calls doubles, down to 1/maxWeight.
 	exactCalls = 2048
 	maxWeight  = 32
-	// A busy node counts only a sample of its calls. periodLength is the delay of the timer that makes it count
-	// every call again. The timer starts after exactCalls/2 calls, and sampling only after exactCalls, so a quiet
-	// node never skips a call.
+	// periodLength is the time after which a node resets its count of calls, and so records every call again
+	// instead of a sample. The time runs from when the count reaches exactCalls/2. On a quiet node, the reset comes
+	// before sampling would begin.
 	periodLength = time.Second + timerOffset
-	// timerOffset keeps the timers from coinciding with others in a simulation.
+	// timerOffset shifts this file's timers slightly, so that in simulated time they do not fire at the same
+	// instant as other timers.
 	timerOffset = 37 * time.Nanosecond
 
 	// Call rates are measured over a sliding window of about one minute, which is divided into intervals.
@@ -42,8 +43,8 @@ type HotKeys struct {
 	// calls in that period.
 	calls     atomic.Uint64
 	endPeriod *time.Timer
-	// interval caches the number of the current interval, so that calls need not read the clock. endInterval resets
-	// it to unknownInterval.
+	// interval caches the number of the sliding window's current interval, so that calls need not read the clock.
+	// The timer endInterval clears the cache when that interval ends.
 	interval    atomic.Int64
 	endInterval *time.Timer
 	started     time.Time
@@ -176,8 +177,8 @@ func (s *hotKeyShard) findEntryOrVictimLocked(hash uint64) (entryIndex uint64) {
 			return i
 		}
 	}
-	// Find the entry with the lowest priority without a branch or a loop: append each entry's index to its priority
-	// as three low bits, and take the minimum.
+	// Find the entry with the lowest priority, without a branch or a loop. Each priority is shifted left to make
+	// room for the entry's index, so the low three bits of the minimum are the wanted index.
 	p := (*[8]uint64)(&s.priorities)
 	return min(p[0]*8, p[1]*8+1, p[2]*8+2, p[3]*8+3, p[4]*8+4, p[5]*8+5, p[6]*8+6, p[7]*8+7) % 8
 }

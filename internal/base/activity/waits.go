@@ -126,8 +126,8 @@ func (w *WaitLog) DelaysSince(key string, callStart time.Time) (delays []Delay) 
 func MainDelayCauses(callDuration time.Duration, delays []Delay) (names []string) {
 	var sums []Delay
 	for _, d := range delays {
-		// If most of the time went to an Update callback or to waiting for another Paxos ballot, report only that.
-		// Both block the key, so the other recorded waits are just side effects.
+		// If an Update callback or another Paxos ballot took most of the call's time, report it as the only cause.
+		// It blocked the key, so the other waits recorded for that key are side effects.
 		if (d.Cause == Function || d.Cause == Lease) && d.Took > callDuration*2/3 {
 			return []string{d.Cause.String()}
 		}
@@ -141,8 +141,8 @@ func MainDelayCauses(callDuration time.Duration, delays []Delay) (names []string
 	slices.SortStableFunc(sums, func(a, b Delay) int { return cmp.Compare(b.Took, a.Took) })
 	sums = slices.DeleteFunc(sums, func(sum Delay) bool { return sum.Took <= callDuration/5 })
 	for _, sum := range sums {
-		// A wait for a member's Paxos promise suggests contention on the key. Do not report it if that member's
-		// other replies were late too, because the member is then simply slow.
+		// A late Paxos promise is normally reported as possible contention on the key. Omit that cause if the same
+		// member's other replies were late too, because the member is then simply slow.
 		member := sum.Cause.member
 		isSlowMember := slices.ContainsFunc(sums, func(other Delay) bool { return other.Cause == WaitingForMember(member) })
 		if sum.Cause != WaitingForPaxosPromise(member) || !isSlowMember {

@@ -7,8 +7,8 @@ import (
 	"example.com/kvstore/internal/base/invariants"
 )
 
-// Large buffers are pooled because a node's heap is small, so that allocating a few megabytes starts a garbage
-// collection. The collector empties the pools after a burst.
+// Large buffers are pooled to avoid garbage collections. A node's heap is so small that allocating a few megabytes
+// starts one. Pooled buffers that stay unused are eventually freed by the collector.
 const (
 	// maxSmallBytes is the capacity of the largest buffer that is too small to pool.
 	maxSmallBytes = 64 << 10
@@ -23,8 +23,9 @@ func isPooledSize(size int) bool { return size > maxSmallBytes && size <= 1<<max
 
 func poolFor(size int) *sync.Pool { return &pools[bits.Len(uint(size-1))] }
 
-// Reuse prepares b for appending n bytes. If b is too small and a recycled buffer fits, Reuse moves the contents
-// there and recycles b. Otherwise it returns b, and leaves the allocation to append, which need not zero the memory.
+// Reuse tries to make room in b for n more bytes without allocating. If b is too small and the pool has a buffer
+// that fits, Reuse returns a copy of b in that buffer and recycles b. Otherwise it returns b unchanged. The
+// caller's append then grows b if necessary, which avoids zeroing the new memory.
 func Reuse(b []byte, n int) []byte {
 	if len(b)+n <= cap(b) {
 		return b

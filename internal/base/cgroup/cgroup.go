@@ -27,8 +27,8 @@ type fileLayout struct {
 	// ancestors. It is needed because a container cannot read the files of its ancestor cgroups, such as that of
 	// its Amazon ECS task.
 	inheritedLimitStats []string
-	// unreclaimableStats names the memory.stat entries that count towards the limit, and that the kernel cannot
-	// free by evicting the page cache. The entries include descendant cgroups.
+	// unreclaimableStats names the memory.stat entries for memory that counts towards the limit and, unlike the
+	// page cache, cannot be evicted. The entries include descendant cgroups.
 	unreclaimableStats []string
 }
 

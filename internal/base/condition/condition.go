@@ -21,7 +21,8 @@ type Condition struct {
 	Advice error
 	// Level is Error for lost service, Warn for lost redundancy or a wrong set-up, and Info for planned work.
 	Level slog.Level
-	// Grace is how long the condition may last in normal operation. Until then it is logged at level Info.
+	// Grace is how long the condition may last in normal operation. A condition younger than Grace is logged at
+	// level Info at most.
 	Grace time.Duration
 }
 

@@ -21,9 +21,9 @@ const (
 	// LookAgain repeats a read whose read repair was very slow. In that time, an owner that counted towards the
 	// quorum may have lost the record.
 	LookAgain = true
-	// Disputed keeps a read from bringing back a deleted key (invariant I5). It applies when only a minority of
-	// replicas hold a value. If another replica may have deleted the value and purged the tombstone, the read does
-	// not return the value.
+	// Disputed keeps a read from bringing back a deleted key (invariant I5). Suppose that a minority of replicas
+	// hold a value, and another replica has no record. If that replica may have deleted the value and purged the
+	// tombstone, the read does not return the value.
 	Disputed = true
 	// SpannedRound repeats a read that found nothing if a round of tombstone GC may have run between the replicas'
 	// answers. A delete could have been written and purged in that time, so the answers only appear to agree.
@@ -171,9 +171,9 @@ const (
 	// HealQuorum makes a replica that has lost data run anti-entropy with enough other replicas to overlap every
 	// write quorum, before it counts as recovered.
 	HealQuorum = true
-	// HealCloses applies when a node recovers lost data from its peers. It makes the peers first start rejecting
-	// writes with timestamps from before the loss. Otherwise a write that the node had acknowledged and then lost
-	// could reach the peers too late to be copied, and succeed with one copy too few.
+	// HealCloses makes a node's peers reject writes with old timestamps before the node recovers lost data from
+	// them. It prevents this sequence: the node acknowledges a write, loses it, and recovers from a peer that lacks
+	// the write. The write then reaches that peer, and succeeds with a quorum that still counts the lost copy.
 	HealCloses = true
 	// HealDrop makes a recovering owner drop the values that the other owners have deleted and purged.
 	HealDrop = true
@@ -257,8 +257,9 @@ const (
 	// ExactNewer makes a replica read the key before it rejects a write as older than its own data. The highest
 	// version in an SSTable's metadata is not enough, because it may belong to another key.
 	ExactNewer = true
-	// MissedBallots makes a replica reject a read repair if the record's version vector lacks a Paxos ballot that
-	// the replica knows for the key. The read then falls back to Paxos.
+	// MissedBallots makes a replica reject a read repair that may have raced with Paxos. The sign of a race is that
+	// the replica knows of a ballot that the repaired record's version vector does not include. The reader then
+	// reads the key through Paxos.
 	MissedBallots = true
 	// MissedRecords keeps tombstone GC from advancing past a record that an unfinished Paxos proposer has not seen.
 	// Records behind the GC horizon count as final, but that proposer could still replace this one with an older
@@ -346,8 +347,9 @@ const (
 	PlainOnce = true
 	// AgreedTime makes a strong write evaluate expiry by the time that most members' clocks show.
 	AgreedTime = true
-	// Beside makes replicas keep the causal writes that a Paxos proposal replaces until the proposal is chosen.
-	// Otherwise a proposal could erase the only copy of such a write, and then lose to another ballot.
+	// Beside makes replicas keep a causal write until the Paxos proposal that replaces it has been chosen.
+	// Otherwise a proposal could overwrite the write's only copy and then lose to another ballot, so that neither
+	// value survives.
 	Beside = true
 	// SharedPhases lets a Paxos phase for a batch of calls continue as long as any of those calls is still waiting.
 	SharedPhases = true

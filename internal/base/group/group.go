@@ -43,8 +43,9 @@ func Key(group, name string) string {
 	return string(appendKey(make([]byte, 0, stackBufferBytes), group, name))
 }
 
-// Split decodes a group key into its group and name. ok is false for any other key. Authorization checks call it on
-// every request, so it validates the key in place rather than by encoding it again.
+// Split decodes a group key into its group and name. ok is false for any other key. Split must be fast, because
+// authorization checks call it on every request. It therefore checks the key's bytes directly instead of
+// re-encoding the key for comparison.
 func Split(key string) (group, name string, ok bool) {
 	group, rest, ok := cutPrefix(key)
 	if !ok || len(rest) <= wordBytes {

@@ -34,9 +34,9 @@ func LookupSRV(ctx context.Context, name string) ([]*net.SRV, error) {
 	})
 }
 
-// newResolver returns a resolver with the default settings, for a single query. A shared resolver would merge a
-// resent query with the one in flight. This resolver also gives up as soon as the context ends, rather than at its
-// next timeout.
+// newResolver returns a DNS resolver for a single query. Each query needs its own, because a net.Resolver
+// deduplicates concurrent lookups: a retry would just wait for the query that was lost. The resolver has the
+// default settings, but gives up as soon as the context ends instead of at its next timeout.
 func newResolver() *net.Resolver {
 	d := net.DefaultResolver
 	dial := d.Dial

@@ -13,8 +13,8 @@ import (
 // check.
 type Barrier struct {
 	generation atomic.Uint64
-	// inside counts the active operations, indexed by the parity of the generation in which they entered. Drain
-	// starts a new generation and waits for the previous one's count to reach zero.
+	// inside counts the active operations in two alternating counters. Drain directs new operations to the other
+	// counter, and waits for the previous counter to reach zero.
 	inside [2]atomic.Int64
 }
 

@@ -12,9 +12,9 @@ type CacheLinePad [64]byte
 const (
 	poolShardsPerCore = 4
 	maxPoolShards     = 128
-	// Once a Pool has created 1/poolBorrowDivisor of its maximum number of objects, a shard without a free object
-	// tries to borrow one from another shard before creating one. Otherwise bursts of calls on different hot keys
-	// would eventually grow every shard to the size of the largest burst.
+	// A shard that has no free object normally creates one. Once the Pool has reached 1/poolBorrowDivisor of its
+	// limit, the shard first tries to borrow an object from another shard. Without borrowing, bursts of calls on
+	// different hot keys would eventually grow every shard to the size of the largest burst.
 	poolBorrowDivisor = 16
 )
 
@@ -41,8 +41,8 @@ type PoolSlot[T any] struct {
 	index  int // in shard.slots; guarded by the shard's lock
 }
 
-// NewPool returns a pool that calls create to make up to limit objects. Each object must keep its slot, through
-// which it returns to the pool.
+// NewPool returns a pool that calls create to make up to limit objects. Each object must store the PoolSlot passed
+// to create, because the slot's Release method returns the object to the pool.
 func NewPool[T any](limit int, create func(*PoolSlot[T]) *T) *Pool[T] {
 	shards := min(poolShardsPerCore*runtime.GOMAXPROCS(0), maxPoolShards)
 	return &Pool[T]{limit: int64(limit), make: create, shards: make([]poolShard[T], shards)}

@@ -10,9 +10,8 @@ const (
 	// maxMeanYieldTime is how long it may take, on average, to get the processor back after yielding it. Beyond
 	// that, an AdaptiveYielder stops yielding for a while.
 	maxMeanYieldTime = 1200 * time.Microsecond
-	// An AdaptiveYielder earns credit with fast yields, spends it on slow ones, and stops yielding when none is
-	// left. maxCredit caps that credit. It is enough to cover a garbage collection or a brief preemption by the
-	// operating system.
+	// maxCredit is the most delay, beyond maxMeanYieldTime per yield, that an AdaptiveYielder tolerates before it
+	// suspends yielding. It is enough to cover a garbage collection or a brief preemption by the operating system.
 	maxCredit = 100 * time.Millisecond
 	// When yielding the processor has become too slow, it is suspended for backoffFactor times the duration of the
 	// last yield, up to maxBackoff.
@@ -21,9 +20,9 @@ const (
 )
 
 // An AdaptiveYielder yields the processor, but only while that is cheap. Yielding lets other callers of the store
-// join a batched write or sync, and they hand the processor back quickly. A CPU-bound goroutine or process instead
-// keeps it for 10 ms or more. When that happens, the yielder spends only 1% of the time yielding, just enough to
-// notice when the load is gone.
+// join a batched write or sync, and they hand the processor back quickly. A CPU-bound goroutine or process,
+// however, keeps the processor for 10 ms or more. Under such load the yielder skips most yields. It still spends 1%
+// of the time yielding, to notice when the load is gone.
 //
 // The zero value is ready to use and is safe for concurrent use. In simulated time it always yields.
 type AdaptiveYielder struct {

@@ -107,8 +107,8 @@ func (t *Tally) addPrefix(prefix report.Text, size report.Size) {
 	t.prefixBytes += len(prefix) + prefixOverhead
 }
 
-// evictSmallestPrefixes evicts the smallest prefixes until the rest fit into t.prefixLimit bytes, and returns the rest. The
-// ranking gives equal weight to key counts and bytes.
+// evictSmallestPrefixes drops the prefixes with the least data until the per-prefix totals fit their memory limit,
+// and returns the remaining totals. A prefix is ranked by its share of all keys plus its share of all bytes.
 func (t *Tally) evictSmallestPrefixes() []report.PrefixSize {
 	rows := make([]report.PrefixSize, 0, len(t.prefixes))
 	for prefix, size := range t.prefixes {

@@ -23,8 +23,8 @@ type FS struct {
 		files map[string]*fileHistory
 		// nameSeq counts file creations and renames.
 		nameSeq uint64
-		// synced maps each directory to the number of the last file creation or rename before its latest successful
-		// sync began. Directory entries up to that number are durable.
+		// synced records which entries of each directory are durable. File creations and renames are numbered in
+		// order, and synced holds the last number issued before the directory's latest successful sync began.
 		synced map[string]uint64
 	}
 }

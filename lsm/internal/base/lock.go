@@ -6,9 +6,9 @@ import "sync"
 // holds the lock.
 const spins = 1000
 
-// SpinThenLock locks mu, spinning first. Use it for mutexes that are held only while a record is copied. A
-// sync.Mutex does not spin while other goroutines are runnable, so a contending writer would queue behind all of
-// them, for a thousand times longer than the lock is held.
+// SpinThenLock locks mu, spinning first. Use it for mutexes that are held only while a record is copied. A plain
+// Lock does not spin if other goroutines are runnable: it sleeps, and then queues behind them all. That wait can be
+// a thousand times longer than the lock is held.
 func SpinThenLock(mu *sync.Mutex) {
 	for range spins {
 		if mu.TryLock() {

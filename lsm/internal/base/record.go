@@ -39,9 +39,8 @@ type Record struct {
 	Key      []byte
 	Min, Max vclock.Dot
 	Kind     Kind
-	// Exact asks Apply and Submit to make sure that the key has a newer version before they set the Newer field,
-	// even if that takes a table read. Lost or unreadable tables are assumed to contain the key. The flag is not
-	// stored.
+	// Exact asks Apply and Submit to set the Newer field only if the key really has a newer version. Finding that
+	// out may take a table read. Lost or unreadable tables are assumed to contain the key. The flag is not stored.
 	Exact bool
 	// Owed marks a record that tombstone GC is waiting for: Options.Horizon cannot advance until the record is
 	// written. A nearly full volume still accepts a limited amount of such records, so that GC can free space. The

@@ -131,8 +131,9 @@ func (c *Cache) Update(r *base.Record) {
 	}
 	hash := base.MixToken(r.Token)
 	s := c.shard(hash)
-	// Increment the generation before looking for the record. A concurrent Fill then either sees the new generation
-	// and gives up, or has already added its record, which is updated below.
+	// Count this write before looking for the cached record, so that a concurrent reader cannot leave the old value
+	// in the cache. The reader's Fill either sees the changed counter and caches nothing, or adds its record in
+	// time for the update below.
 	s.generation(hash).Add(1)
 	if !s.filled.Load() {
 		return
@@ -164,8 +165,9 @@ func (c *Cache) Fill(t FillTicket, r *base.Record) {
 	s := c.shard(hash)
 	s.mu.Lock()
 	if !s.filled.Load() {
-		// Set s.filled before reading the generation counter. Update increments that counter before it reads
-		// s.filled, so a concurrent Update and Fill cannot both miss each other.
+		// Mark the shard as non-empty before checking for concurrent writes, because Update skips an empty shard.
+		// In the other order, a write could arrive between the check and the mark, and the stale record would stay
+		// cached.
 		s.filled.Store(true)
 	}
 	fresh := c.fillBlockers.Load() == 0 && c.changes.Load() == t.changes && s.generation(hash).Load() == t.generation
@@ -212,12 +214,13 @@ func (c *Cache) EvictToken(token uint64) {
 // called BlockFills.
 func (c *Cache) EvictRange(lo, hi uint64) { c.EvictSpans(base.Spans{{Lo: lo, Hi: hi}}) }
 
-// tagsPerLockHold is the number of hash tags that EvictSpans scans each time it holds a shard's lock.
+// EvictSpans scans a shard's index in steps, and unlocks the shard between them. tagsPerLockHold is the width of
+// the range of hash values (tags) that one step covers.
 const tagsPerLockHold = 1 << tagBits / 64
 
-// EvictSpans is like EvictRange, but handles many ranges in one pass. It cycles through the shards in small
-// steps, so that writers are not blocked for long. Each step covers a range of hash tags, because index entries may
-// move between steps but keep their tags.
+// EvictSpans is like EvictRange, but handles many ranges in one pass. It locks each shard for only a small step at
+// a time, so that writers are not blocked for long. A step covers a range of hash values rather than of index
+// slots. Otherwise an entry could escape the scan by moving to another slot between steps.
 func (c *Cache) EvictSpans(spans base.Spans) {
 	if c == nil {
 		return

@@ -69,7 +69,8 @@ func (x *index) findRef(tag uint64, r recordRef) (i int, ok bool) {
 func (x *index) remove(i int) {
 	n := len(x.words)
 	for j := x.nextSlot(i); x.words[j] != 0; j = x.nextSlot(j) {
-		// The entry at j may move to i if its probe sequence passes i before reaching j.
+		// Move the entry in slot j back into the gap at i, unless the gap lies before the slot where lookups for
+		// that entry start.
 		if home := x.homeSlot(x.words[j] >> tagShift); (j-home+n)%n >= (j-i+n)%n {
 			x.words[i] = x.words[j]
 			i = j

@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// generations is the number of update counters per shard. Tokens share counters, so a write to one token can
-	// needlessly drop a concurrent fill for another.
+	// generations is the number of write counters per shard. A read's result is cached only if its key's counter
+	// did not change during the read. Keys share counters, so a write to one key can needlessly keep another out of
+	// the cache.
 	generations = 512
 	// wordBytes is the size of one slot in a shard's hash index.
 	wordBytes = 8
@@ -186,8 +187,9 @@ func (s *shard) addLocked(q *queue, hash, uses uint64, r *base.Record) {
 	s.mu.index.add(makeIndexWord(hashTag(hash), uses, at))
 }
 
-// shouldCompactBeforeGrowingLocked reports whether the shard is about to allocate more memory although most of its
-// records have been removed. This happens with expired sessions, for example.
+// shouldCompactBeforeGrowingLocked reports whether the shard should reclaim the space of removed records instead of
+// allocating another segment. That is worthwhile when most of its records have been removed, for example because
+// sessions have expired.
 func (s *shard) shouldCompactBeforeGrowingLocked() bool {
 	g := &s.mu.segments
 	return len(g.free) == 0 && g.available() > 1 && len(s.mu.small.order) > 1 && g.records > 2*s.mu.index.used
@@ -218,9 +220,9 @@ func (s *shard) forEachLiveRecordLocked(number int, visit func(i int, hash uint6
 	}
 }
 
-// evictSegmentLocked frees the oldest segment of the small queue if that queue is over its share, and otherwise of
-// the main queue. Recently read records move to the main queue unless evictAll is set. At least one queue must be
-// non-empty.
+// evictSegmentLocked frees the oldest segment of one of the two S3-FIFO queues. It picks the small queue if that
+// has more than its share of the segments, or if the main queue is empty. The segment's recently read records move
+// to the main queue, unless evictAll is set. At least one queue must be non-empty.
 func (s *shard) evictSegmentLocked(evictAll bool) {
 	x := &s.mu.index
 	g := &s.mu.segments
@@ -250,8 +252,8 @@ func (s *shard) evictSegmentLocked(evictAll bool) {
 	g.put(number)
 }
 
-// requeueLocked copies a record from a segment being evicted to the end of q. It cannot run out of space, because
-// one segment is always available and the survivors of a segment fit into it.
+// requeueLocked copies a record from a segment being evicted to the end of q. It cannot run out of space: the shard
+// always keeps one segment in reserve, which is enough for all records of the evicted segment.
 func (s *shard) requeueLocked(q *queue, b []byte) recordRef {
 	to, at := s.mu.segments.allocInQueue(q, len(b))
 	if to == nil {

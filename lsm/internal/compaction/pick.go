@@ -148,15 +148,17 @@ const (
 )
 
 // WritePressure returns how far compactions have fallen behind, from 0 or less (no throttling needed) to 1
-// (maximum). It reaches 1 when a keyspace slice has maxRuns runs, or when the upper runs, less c.SlackBytes, are
-// too large relative to the bottom runs.
+// (maximum). It reaches 1 when a keyspace slice has maxRuns sorted runs, or when the upper levels are too large
+// relative to the bottom level. The first c.SlackBytes of the upper levels do not count.
 func WritePressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	var above, below float64
 	runCount := 0
 	for _, runs := range all {
 		runCount = max(runCount, len(runs))
 		if !slices.ContainsFunc(runs, func(r Run) bool { return r.Level == Bottom }) {
-			continue // A slice without a bottom run would distort the ratio.
+			// This keyspace slice has no bottom level yet, so it would inflate the ratio of upper-level to
+			// bottom-level bytes.
+			continue
 		}
 		for _, r := range runs {
 			if r.Level == Bottom {
@@ -273,10 +275,13 @@ func (s sliceSummary) upperToBottomRatio() float64 {
 
 // pickSliceForBottomCompaction chooses the keyspace slice whose upper runs should be compacted into its bottom run.
 //
-// The total over all slices decides when to compact, and each slice's ratio of upper to bottom bytes decides which.
-// The slices thus take turns at equal intervals, and the tree's space overhead hardly varies. With n slices, the
-// ratios settle at R/n, 2R/n, ..., R, with a mean of R*(n+1)/(2n), where R is MaxUpperRatio. A slice that fills
-// faster than the others is compacted at a ratio of 1, once c.SlackBytes is used up.
+// The size of all slices' upper runs decides when a compaction is due. The slice with the highest ratio of upper to
+// bottom bytes is then chosen. The slices thus take turns at equal intervals, and the tree's space overhead hardly
+// varies.
+//
+// With n slices, the ratios settle at R/n, 2R/n, ..., R, where R is MaxUpperRatio. A compaction is therefore due
+// when the overall ratio reaches their mean, R*(n+1)/(2n). A slice that fills faster than the others is compacted
+// at a ratio of 1, once c.SlackBytes is used up.
 func pickSliceForBottomCompaction(slices [][]Run, c PickOptions, isEligible func(int) bool) (slice int, ok bool) {
 	var above, below, n float64
 	best := 0.0
@@ -325,7 +330,7 @@ func isBottomCompactionDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 }
 
 // pickTieredCompaction picks runs of one upper level to compact into the next level. It prefers the keyspace slice
-// with the most runs, and there the first level that has RunsPerTier runs.
+// with the most runs. Within that slice, it prefers the first level that has at least RunsPerTier runs.
 func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bool) (Job, bool) {
 	var best Job
 	bestRunCount := 0
@@ -364,8 +369,8 @@ const (
 	// has less to scan. AboveHorizonRatio limits their size relative to the bottom run. It is low enough that they
 	// cause no write throttling.
 	AboveHorizonRatio = 0.25
-	// While a keyspace slice has at most fewRuns runs, a tiered compaction can afford to wait until it has a full
-	// set of inputs of similar age.
+	// A compaction of upper runs prefers inputs of similar age, and may be postponed until there are enough of
+	// them. It is no longer postponed for that reason once the keyspace slice has more than fewRuns runs.
 	fewRuns = 2 * RunsPerTier
 )
 
@@ -391,9 +396,11 @@ func newRecentRunPredicate(runs []Run, c PickOptions) func(Run) bool {
 	return func(r Run) bool { return r.Level != Bottom && r.BytesAboveHorizon > 0 }
 }
 
-// selectRunsOfSimilarAge keeps a compaction from mixing recent and old data. It splits the chosen runs into those
-// with and those without records newer than the tombstone GC horizon, and returns the larger group. It returns nil,
-// to wait for more runs, if that group has fewer than RunsPerTier runs and the keyspace slice has at most fewRuns.
+// selectRunsOfSimilarAge keeps a compaction from mixing recent and old data. It splits the chosen runs into recent
+// and old ones, as newRecentRunPredicate decides, and returns the larger group.
+//
+// If that group has fewer than RunsPerTier runs, it returns nil to postpone the compaction. A keyspace slice with
+// more than fewRuns runs cannot wait, and gets the group anyway.
 func selectRunsOfSimilarAge(runs []Run, chosen []int, c PickOptions) []int {
 	apart := newRecentRunPredicate(runs, c)
 	class := slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return apart(runs[i]) })
@@ -409,8 +416,8 @@ func selectRunsOfSimilarAge(runs []Run, chosen []int, c PickOptions) []int {
 const (
 	// bottomBits is the Bloom filter bits per key of the bottom level, as a fraction of the configured mean.
 	bottomBits = 0.87
-	// bitsPerHalving is the extra bits per key for each halving of a run's size. It halves the false positive rate
-	// as well.
+	// A sorted run that is half as large gets bitsPerHalving more Bloom filter bits per key, which halves its false
+	// positive rate.
 	bitsPerHalving = 1 / math.Ln2
 	// maxBitsFactor limits a filter's bits per key, as a multiple of the mean.
 	maxBitsFactor = 1.8

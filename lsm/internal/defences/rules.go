@@ -65,7 +65,8 @@ const (
 	PurgeTables = true
 	// PurgeMemtables keeps a record while a memtable holds an older version of its key.
 	PurgeMemtables = true
-	// PurgeStrays keeps a record while replaying an asynchronous WAL could restore an older version of its key.
+	// PurgeStrays keeps a compaction from purging a record while an asynchronously synced WAL may still hold an
+	// older version of the key. A replay after a crash would bring that version back.
 	PurgeStrays = true
 )
 

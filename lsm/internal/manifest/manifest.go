@@ -89,8 +89,8 @@ func Open(fs vfs.FS, dir string) (*Manifest, error) {
 	m.state.Store(d.snapshot())
 	m.rewriteAt = max(MinRewriteBytes, rewriteFactor*int64(len(m.State().appendAsEdit(nil))))
 	if !m.hasSyncMarker() && defences.ManifestSeal {
-		// The last edit's sync may have failed, leaving it only in clean cache pages that no later sync will write.
-		// Write the manifest again.
+		// Write the manifest again, because the sync of its last edit may have failed. After a failed sync the
+		// kernel marks the pages clean, so the edit can still be read, but no later sync would write it to disk.
 		err := m.rewrite()
 		if errors.Is(err, vfs.ErrNoSpace) && m.err == nil && m.f != nil {
 			err = m.rewriteInPlace()
@@ -260,8 +260,9 @@ func (m *Manifest) RaiseVersion(version uint16) error {
 	return nil
 }
 
-// compact rewrites a manifest that has grown too long. If that fails, the old file stays in use and the next
-// attempt is made when it has doubled in size. A failed sync is still permanent.
+// compact rewrites a manifest that has grown too long. If the rewrite fails, the old file stays in use, and the
+// next attempt comes when that file has doubled in size. After a failed sync, however, the manifest accepts no more
+// edits.
 func (m *Manifest) compact() {
 	if err := m.rewrite(); err != nil {
 		m.rewriteAt = 2 * m.at.end
@@ -273,8 +274,8 @@ func (m *Manifest) compact() {
 func (m *Manifest) rewrite() error {
 	b, at := appendSnapshot(nil, base.ManifestMagic, m.at.generation+1, m.builder.snapshot())
 	if m.builder.EndedBeforeFrom {
-		// Preserve the EndedBeforeFrom flag, which has no field on disk. Open sets the flag when it finds LogEnd in
-		// a later edit than LogFrom, so repeat LogEnd in an edit of its own.
+		// Record the WAL's end (LogEnd) again, in a separate edit after the WAL's start (LogFrom). Open derives the
+		// EndedBeforeFrom flag from this order of edits, so the snapshot alone would lose the flag.
 		b, at = appendFrameAndMarker(b, at, appendEdit(nil, nil, Edit{LogEnd: m.builder.LogEnd}))
 	}
 	tmp := path.Join(m.dir, base.ManifestTmpName)
@@ -344,7 +345,8 @@ func (m *Manifest) reopen() error {
 	}
 	m.f = f
 	if !m.hasSyncMarker() {
-		// On a network file system, a rename can take effect and still report an error.
+		// The expected sync marker is missing, so the file may have been replaced. This can happen on a network
+		// file system, where a rename can take effect and still report an error.
 		m.err = errors.New("manifest: the file is not the one that was written")
 	}
 	return m.err

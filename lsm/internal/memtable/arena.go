@@ -34,7 +34,8 @@ func (a *arena) alloc(n int) []byte {
 		a.mu.rest = a.mu.rest[n:]
 		return b
 	}
-	// Start small and double, because one full-size pool buffer would be most of a small tree's memory.
+	// Allocate a small block first, and then double the arena's size with each block. A single full-size block
+	// would take most of a small LSM tree's memory budget.
 	block := min(max(a.bytes.Load(), firstBlockBytes), int64(a.pool.MinBufferBytes()))
 	b := a.pool.Get(max(n, int(block)))
 	offheap.Prefault(b)
@@ -122,7 +123,8 @@ func (s slabs) recordAt(p recordRef) (r base.Record) {
 	return r
 }
 
-// decodeRecord sets the stored fields of r to those of the record at p. Copying a Record costs as much as decoding it.
+// decodeRecord decodes the record at p into r, and leaves the fields that are not stored unchanged. It takes a
+// pointer because copying a returned Record would cost as much as decoding it.
 func (s slabs) decodeRecord(p recordRef, r *base.Record) {
 	b := s[p.slab()][p.off():]
 	flags := b[30]

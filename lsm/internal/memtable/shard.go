@@ -18,14 +18,16 @@ const (
 	// maxProbe limits the number of slots that a lookup examines. At a load factor of 60%, most lookups need at
 	// most four, and 32 consecutive slots are rarely all taken.
 	maxProbe = 32
-	// chainSlots is the number of hash slots for each of the linked lists that range scans use.
+	// For range scans, the hash table's entries are also kept in linked lists by token range. There is one list for
+	// every chainSlots slots.
 	chainSlots = 16
-	// maxSlots is the largest index size for which a slotLink and a recordRef fit in one word. Such an index takes
-	// 512 MiB.
+	// maxSlots limits the size of a shard's hash table, so that a slot number and a record's location fit together
+	// in 64 bits. A table of that size takes 512 MiB.
 	maxSlots = 1 << (63 - refBits)
 )
 
-// A slot is a hash table entry. It is empty while its ref is 0. Writers set the token before the ref.
+// A slot is a hash table entry. It is empty while its record reference is 0. Writers set the token before the
+// reference, so that a lock-free reader never sees an occupied slot without its token.
 type slot struct {
 	token atomic.Uint64
 	word  atomic.Uint64 // next << refBits | ref
@@ -58,8 +60,9 @@ func (x *index) rangeListIndex(token uint64) int {
 }
 
 type shard struct {
-	// Readers access index and slabs without the lock. Invariant: slabs contains every record that index refers to.
-	// So writers store slabs first, and readers load index first.
+	// Readers access index and slabs (the records' storage) without the lock. Invariant: every record that index
+	// refers to is in slabs. To ensure this, a writer publishes a new slab before it updates the index, and a
+	// reader loads slabs only after it has read the index.
 	index atomic.Pointer[index]
 	slabs atomic.Pointer[slabs]
 
@@ -187,8 +190,8 @@ func (s *shard) setLocked(p recordRef) {
 	}
 }
 
-// set makes the record at p the current record for its key, and reports whether that used an empty slot. It need
-// not read the record if the token is new.
+// set makes the record at p the current record for its key, and reports whether that used an empty slot. Keys are
+// compared only in slots with the same token, so adding a new token normally reads no record.
 func (x *index) set(m slabs, token uint64, p recordRef) bool {
 	mask := uint64(len(x.slots) - 1)
 	for i, n := base.MixToken(token), 0; n < maxProbe; i, n = i+1, n+1 {

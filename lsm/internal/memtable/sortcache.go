@@ -20,7 +20,7 @@ const (
 	// The cached sort order is dropped as too stale once the later writes to one shard exceed
 	// 1/sortCacheDropDivisor of its keys. Up to manyItems writes are always tolerated.
 	sortCacheDropDivisor = 4
-	// skipCost is the number of items that can be skipped in the time it takes to sort one.
+	// skipCost is how many times cheaper it is to skip a record outside a cursor's range than to sort a record.
 	skipCost = 16
 )
 
@@ -106,7 +106,8 @@ func (t *Table) cursorFromSortCache(lo, hi uint64) (c Cursor, ok bool) {
 	if len(kept) < manyItems {
 		return c, false
 	}
-	// The lists are only appended to, so writers need not wait while they are read.
+	// Lock the shards only long enough to copy the slice headers of their lists of recent writes. Writers only
+	// append to those lists, so the existing elements can be read without the locks.
 	var since [MaxShards][]sortItem
 	t.lockAll()
 	current := t.sortCache.Load() == o

@@ -29,7 +29,7 @@ const narrowItems = 128
 // A view that spans at least wideTokens tokens preallocates memory for its estimated number of records.
 const wideTokens = 1 << 59
 
-// itemBytes is the size of an item.
+// itemBytes is the size of a sortItem.
 const itemBytes = 16
 
 // View returns a sorted snapshot of the records with tokens in [lo, hi]. It blocks all writers while it collects
@@ -97,9 +97,9 @@ func (v *View) collectLocked(shard int, lo, hi uint64) {
 	})
 }
 
-// collectNarrowRangeLocked adds the records with tokens in [lo, hi] to the view. The range must lie within one of
-// the linked lists (index.chains) of each shard. The shards' lists are walked in lockstep, so that their CPU cache
-// misses overlap.
+// collectNarrowRangeLocked adds the records with tokens in [lo, hi] to the view. Each shard keeps one linked list
+// of records per token range, and [lo, hi] must lie within one such range. The shards' lists are walked in
+// lockstep, so that their CPU cache misses overlap.
 func (v *View) collectNarrowRangeLocked(lo, hi uint64) {
 	type walk struct {
 		x     *index
@@ -197,7 +197,8 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 	chains := x.chains[x.rangeListIndex(lo) : x.rangeListIndex(hi)+1]
 	links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains))
 	if x.rangeListIndex(hi) == len(x.chains)-1 {
-		// System keys have the highest tokens, so they are all in the last list.
+		// Add the system keys to the estimated number of entries to visit. They have the highest tokens, so they
+		// all lie in the last token range instead of being spread evenly.
 		links += int64(s.mu.systemKeys)
 	}
 	if links*linkCost < int64(len(slots)) {
@@ -211,7 +212,9 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 		return
 	}
 	for i := range slots {
-		// Test the range first, with a single comparison, because that branch is predictable for narrow ranges.
+		// Test whether the token is in [lo, hi] before testing whether the slot is occupied. For a narrow range the
+		// first test nearly always fails, so the CPU predicts it well. Unsigned wraparound makes one comparison
+		// enough.
 		if token := slots[i].token.Load(); token-lo <= hi-lo {
 			if p := slots[i].ref(); p != 0 {
 				f(token, p)

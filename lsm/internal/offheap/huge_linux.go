@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// slowHugePageFault exceeds the time that the kernel needs to zero a readily available huge page.
+	// slowHugePageFault is the duration above which a huge page fault may count as slow. The kernel needs less than
+	// this to zero a huge page that is readily available.
 	slowHugePageFault = 500 * time.Microsecond
 	// hugePageBackoff is the number of low-latency allocations that avoid huge pages after slow faults.
 	hugePageBackoff = 63
@@ -32,10 +33,12 @@ var (
 // preferHugePages asks the kernel to back b with huge pages, which need one fault and one TLB entry per 2 MiB. It
 // is harmless if the kernel declines.
 //
-// In a virtual machine that returns free memory to its host (free page reporting, ballooning), faulting in a huge
-// page can be slower than faulting in the equivalent small pages. Where the host handles every fault, the opposite
-// is true. So a low-latency allocation times its first fault. If huge pages are slower twice in a row (once could
-// be preemption), the next such allocations use small pages.
+// Whether huge pages are faster depends on the machine. In a virtual machine that returns free memory to its host
+// (free page reporting, ballooning), one huge page fault can be slower than the equivalent small ones. Where the
+// host handles every fault, huge pages are faster.
+//
+// If lowLatency is set, the function therefore times the first fault. After two slow faults in a row, the next
+// low-latency allocations use small pages. A single slow fault could be just a preemption.
 func preferHugePages(b []byte, lowLatency bool) {
 	if lowLatency && backoffRemaining.Add(-1) >= 0 {
 		return
@@ -79,5 +82,6 @@ var smallPageFaultTime = sync.OnceValue(func() time.Duration {
 // preferSmallPages keeps the kernel from merging b back into a huge page, which would make all of it resident.
 func preferSmallPages(b []byte) { _ = unix.Madvise(b, unix.MADV_NOHUGEPAGE) }
 
-// prefault prefaults b. It has no effect before Linux 5.14.
+// prefault asks the kernel to allocate all pages of b now, instead of on first access. It has no effect before
+// Linux 5.14.
 func prefault(b []byte) { _ = unix.Madvise(b, unix.MADV_POPULATE_WRITE) }

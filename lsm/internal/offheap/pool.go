@@ -9,11 +9,11 @@ import (
 // minPiece is the lower limit for a pool's smallest size class.
 const minPiece = pageBytes
 
-// A Pool reuses off-heap memory. A fresh mapping costs a page fault for every 4 KiB, or
-// one in which the kernel must find and clear a 2 MiB page.
+// A Pool reuses off-heap memory, because newly mapped memory is slow on first access. Each 4 KiB costs a page
+// fault. With huge pages there are fewer faults, but in each the kernel must find and clear 2 MiB.
 //
-// Idle memory is kept only while idle and used memory together are within limit.
-// Callers must bound their own use. A nil Pool keeps nothing.
+// The pool keeps idle buffers only while they and the buffers in use together fit its limit. It never refuses a
+// request, so callers must bound their own use. A nil Pool keeps nothing.
 type Pool struct {
 	piece int // size of the smallest class in bytes, a power of two
 	limit int

@@ -27,8 +27,9 @@ const (
 // ErrMalformedBlocks is returned if exported blocks are malformed or corrupt.
 var ErrMalformedBlocks = errors.New("table: malformed blocks")
 
-// ExportBlocks appends the on-disk blocks that cover the tokens in [lo, end]. The returned end is hi, or lower if
-// the blocks would exceed limit bytes. If too few blocks fit, it appends nothing.
+// ExportBlocks appends to dst the on-disk blocks that cover the tokens in [lo, hi], and returns the last token
+// covered. That token is below hi if the blocks would otherwise exceed limit bytes. If there are too few blocks to
+// be worth exporting, it appends nothing and returns hi.
 func (r *Reader) ExportBlocks(dst []byte, lo, hi uint64, limit int) (_ []byte, end uint64, err error) {
 	it := r.Iter(lo, hi)
 	defer it.Close()

@@ -62,7 +62,8 @@ func (x *Index) buildHints() {
 	}
 }
 
-// hintBucket returns the index in hint for a token, which must be at least first[0]. It is monotonic. Tokens beyond
+// hintBucket divides the range of the blocks' first tokens into equal buckets, and returns the number of token's
+// bucket. A higher token never gets a lower bucket. The token must not lie before the first block. Tokens beyond
 // the start of the last block share that block's bucket.
 func (x *Index) hintBucket(token uint64) int {
 	n := len(x.first)
@@ -71,8 +72,9 @@ func (x *Index) hintBucket(token uint64) int {
 	return int(p)
 }
 
-// candidateBlocks returns the inclusive range of blocks that may contain token. The range has several blocks only
-// if token is the first token of a block. If every record is above token, hi is less than lo.
+// candidateBlocks returns the inclusive range of blocks that may contain token. That is normally one block. If a
+// block starts with token, the preceding block is included too, because several keys can share a token. If every
+// record is above token, hi is less than lo.
 func (x *Index) candidateBlocks(token uint64) (lo, hi int) {
 	if len(x.first) == 0 || token < x.first[0] {
 		return 0, -1

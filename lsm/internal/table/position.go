@@ -25,8 +25,8 @@ func (o *TopIndex) FractionUpTo(index *Index, token uint64) float64 {
 	if i+1 < n {
 		last = x.first[i+1] - 1
 	}
-	// A large block holds one record, so all of its bytes belong to its first token. Elsewhere the
-	// records are assumed to be spread evenly.
+	// Interpolate within the block or index page, assuming that its records are spread evenly over its tokens. An
+	// oversized block counts in full, because it holds a single record, at its first token.
 	bytes := float64(x.offset[i+1] - x.offset[i])
 	if index == nil || bytes <= largestBlockBytes {
 		bytes *= base.Span{Lo: x.first[i], Hi: last}.FractionUpTo(token)

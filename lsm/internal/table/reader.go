@@ -65,8 +65,9 @@ type Scratch struct {
 	heldSlot          chan struct{} // semaphore in which a slot is held, or nil
 }
 
-// ReleaseLargeReadSlot releases the semaphore slot that Get kept, if any. Call it before anything that may block.
-// If the semaphore is full, it also drops the large buffers, so that waiting readers do not retain them.
+// ReleaseLargeReadSlot gives up the permit to read a large block, if Get kept one. Call it before anything that may
+// block. If all permits are taken, it also drops the buffers of s, so that the next Get does not hold large buffers
+// while it waits for a permit.
 func (s *Scratch) ReleaseLargeReadSlot() {
 	if s.heldSlot == nil {
 		return

@@ -17,8 +17,8 @@ var ErrFull = errors.New("lsm: too many writes are waiting for the log or for co
 
 // An Entry is a batch of records waiting to be logged.
 type Entry struct {
-	// Batch holds the appended records. Their keys and values must be read from the buffer's copy. The other fields
-	// stay valid until Done is called.
+	// Batch holds the appended records. Do not read their Key and Value after Append returns; use the encoded copy
+	// in the buffer instead. The records' other fields stay valid until Done is called.
 	Batch []base.Record
 	// Done is called once with the outcome.
 	Done func(error)
@@ -306,8 +306,9 @@ func (b *Buffer) WaitForBatch() { b.wait(false, true) }
 func (b *Buffer) wait(writerMayLead, batching bool) {
 	asleep := b.sleepIfIdle(writerMayLead, batching)
 	if asleep {
-		// Invariant: whoever clears asleep either sends on wake exactly once, or leads the commit and calls
-		// FinishLeadingCommit. So the channel is empty whenever asleep is set.
+		// Sleep until there is work. Invariant: each sleep ends with exactly one send, so the channel never holds a
+		// stale wakeup. Only the goroutine that clears the asleep flag may send. A writer that commits the group
+		// itself leaves that decision to FinishLeadingCommit.
 		<-b.wake
 		b.mu.Lock()
 		b.mu.signaled = false

@@ -161,12 +161,13 @@ func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g gr
 	return false, nil
 }
 
-// containsPreviousGroup searches the remains of an already flushed segment in this file for the commit group that
-// directly precedes g. It compares only headers. Checksums cannot be verified, because they include the file
-// number, which recycling changes.
+// containsPreviousGroup reports whether this file still contains the commit group that directly precedes g, left
+// over from a segment that was already flushed. It compares only headers. Checksums cannot be verified, because
+// they include the file number, which recycling changes.
 //
-// The file's first group does not count. Recovery writes its copies of groups at that same offset, so g might
-// really follow such a copy in another segment, which has been lost.
+// The search skips the file's first group, because a match there proves nothing. Recovery copies unsynced groups to
+// the start of a new segment, where they can have the same offset and sequence number. So g might really follow
+// such a copy, in a segment that has been lost.
 func (s *segmentFile) containsPreviousGroup(g groupHeader, firstLiveSegment uint64) (bool, error) {
 	head, err := s.bytes(0, headBytes)
 	if err != nil {

@@ -132,8 +132,9 @@ type replayer struct {
 	last, delivered Position
 	// begun is set once a valid commit group has been found.
 	begun bool
-	// waiting holds the valid commit groups that are held back from the visitor until they are known to have been
-	// synced. They are dropped if a later segment shows that an earlier recovery continued the log without them.
+	// waiting holds the valid commit groups that have not been replayed yet, because nothing proves so far that
+	// they were synced. An earlier recovery may have rewritten or discarded them. If a later segment shows this by
+	// reusing their sequence numbers, they are dropped.
 	waiting  []groupRange
 	rereader rereader
 	// truncationErr is set if the latest segment is shorter than its header says and may have lost commits. It is
@@ -148,8 +149,8 @@ type replayer struct {
 }
 
 // checkReachedShutdownPosition returns a corruption error if the log is shorter than it was at the last clean
-// shutdown. The next argument is the number of the segment about to be replayed. The check applies only once that
-// segment lies beyond the end of the log that the shutdown recorded.
+// shutdown. It is called before each segment with that segment's number, and finally with math.MaxUint64. It
+// returns nil until replay has passed the segment in which the log ended at the shutdown.
 func (r *replayer) checkReachedShutdownPosition(dir string, next uint64) error {
 	if next <= r.closed.Segment || r.closed.Segment == 0 || r.reachedClosedEnd || !defences.LogEnd {
 		return nil
@@ -206,8 +207,8 @@ func (s *segmentFile) ignoreHeaderErrorIfUnused(badHead error, required bool) er
 	if required || errors.Is(badHead, base.ErrIncompatible) {
 		return badHead
 	}
-	// A segment's header is synced before anything else is written, even in a recycled file. If any data follows,
-	// the header was once intact and is now corrupt.
+	// Tell a torn header from a corrupt one by looking for data after it. A segment's header is synced before
+	// anything else is written, even in a recycled file. So if data follows, the header was once intact.
 	written, err := s.hasNonZeroBytes(headBytes)
 	if err != nil {
 		return s.readError(err)
@@ -355,9 +356,9 @@ func (r *replayer) endOfGroup(sequence uint64) (Position, error) {
 	return at, nil
 }
 
-// addGroup queues the valid commit group g, and passes to the visitor the earlier groups that g's header reports as
-// synced. Unsynced groups stay queued, because a later segment may show that an earlier recovery continued the log
-// without them.
+// addGroup queues the valid commit group g, and replays the queued groups that are now known to have been synced.
+// The others must wait, because an earlier recovery may have rewritten or discarded them, which only a later
+// segment can show.
 func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 	r.last = Position{Segment: segment, Sequence: g.sequence, End: off + g.bytes()}
 	if n := len(r.waiting); n > 0 && r.waiting[n-1].segment == segment {

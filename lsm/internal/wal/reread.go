@@ -21,8 +21,8 @@ type groupRange struct {
 	first, last   uint64 // sequence numbers, inclusive
 }
 
-// start returns the log position just before the first commit group of s. It is valid only after readNextGroup has
-// advanced s.
+// start returns the end of the commit group that readNextGroup last read from s, which is where the rest of s
+// starts. It is valid only after such a read.
 func (s *groupRange) start() Position {
 	return Position{Segment: s.segment, Sequence: s.first - 1, End: s.off}
 }

@@ -197,8 +197,9 @@ func (w *Writer) writeFirstGroup(s *segment, b []byte) (sequence uint64, err err
 	return g.sequence, s.file.SyncData()
 }
 
-// abandonSegment discards s after writing its first commit group failed, and returns err. The current segment
-// remains usable only if err is a resource shortage and s is durably removed.
+// abandonSegment discards the new segment s, whose first write or sync failed with err, and returns err. If err is
+// a resource shortage, such as a full volume, and s can be durably removed, the log continues in its current
+// segment. Otherwise the Writer fails permanently.
 func (w *Writer) abandonSegment(s *segment, err error) error {
 	if !vfs.Lacking(err) {
 		s.file.Close()
@@ -335,8 +336,9 @@ func (w *Writer) initSegmentFile(f vfs.File, s *segment, allocate bool) error {
 	return f.Sync()
 }
 
-// removeDurably removes a segment that may already hold its first commit group, and reports whether the removal is
-// durable. If the file reappeared after a crash, the log would continue in two segments.
+// removeDurably removes an abandoned new segment, and reports whether the removal is durable. Only then may writing
+// continue in the old segment. Otherwise a crash could bring the file back, and its first commit group would have
+// the same sequence number as a group in the old segment.
 func (w *Writer) removeDurably(s *segment) bool {
 	s.file.Close()
 	return w.o.FS.Remove(w.name(s.number)) == nil && w.o.FS.SyncDir(w.o.Dir) == nil

@@ -54,8 +54,9 @@ func (w *Writer) writeGroup(b []byte) error {
 	return err
 }
 
-// zeroLastPage zeroes the page in which the next commit group will end, unless the previous group extends into it.
-// This saves the kernel from reading the page.
+// zeroLastPage writes a full page of zeros where the next commit group will end. The group may fill only part of
+// that page, which would otherwise make the kernel read the page from disk first. A page that the previous group
+// extends into is left alone.
 func (w *Writer) zeroLastPage(end int64) error {
 	page := roundDownToPage(end - 1)
 	if !w.o.ZeroFillAhead || page < w.off {
