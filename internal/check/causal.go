@@ -13,8 +13,8 @@ import (
 // write supersedes the values that its client had read. A last-writer-wins write may supersede any earlier or
 // concurrent write.
 //
-// A value that an acknowledged causal write has superseded must be gone. The exception is the writing client's own
-// previous write, which the coordinator may not have known about.
+// A value that an acknowledged causal write has superseded must be gone. The exception is the same client's
+// previous write. If that write had not reached the coordinator yet, it may remain as a sibling.
 func checkCausalDurability(ops []Op, final Op) (violation string) {
 	shown := final.returnedValues()
 	for i := range ops {

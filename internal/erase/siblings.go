@@ -105,7 +105,8 @@ func (j *localErasureJob) removeDeadSiblingsOfKey(key string, finder deadSibling
 			w.SkipOtherValues = true // A put may have replaced the set or map since the read.
 			_, writeErr = e.coord.Mutate(j.ctx, w)
 		default:
-			// Without Paxos, the write could undo a concurrent delete.
+			// Cleaning a set or map requires Paxos, which this cluster's format lacks. Without Paxos, writing the
+			// cleaned value back could undo a concurrent delete of the key.
 			return wording.Errorf("the cluster's data format is too old; run {Upgrade|'kvctl upgrade'}, and compact again")
 		}
 	}
@@ -183,8 +184,9 @@ func (f deadSiblingFinder) holdsDeletedOrExpiredData(s vclock.Sibling, alive []v
 	if state.Kind() == crdt.CounterKind {
 		return false // A counter has nothing that can be removed.
 	}
-	// Check whether the sibling has elements that the merged state lacks. Once both states have the same causal
-	// context, merging them yields their intersection.
+	// Check whether this sibling still has elements that another sibling has removed. Mark the sibling and the
+	// key's merged value as having seen each other's writes. A merge of the two then keeps only their common
+	// elements, so it differs from the sibling if the sibling has extra ones.
 	state = state.See(merged.Context())
 	common, err := state.Merge(merged.See(state.Context()))
 	return err == nil && !bytes.Equal(common.Append(nil), state.Append(nil))

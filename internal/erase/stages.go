@@ -106,9 +106,9 @@ func (j *localErasureJob) awaitTombstonesPurgeable(cutoffTimestamp uint64) error
 	}
 }
 
-// awaitHintDelivery waits until this node has delivered the hints for all writes made so far. That includes writes
-// made after DB.Compact began, because a replica that had missed a delete may have copied the deleted value into
-// such a write.
+// awaitHintDelivery waits until this node has delivered the hints for all writes made so far. Even a hint created
+// after DB.Compact began can contain deleted data: a replica that missed a delete may have built a new write on the
+// old value.
 func (j *localErasureJob) awaitHintDelivery(uint64) error {
 	upTo, err := j.issueTimestamp(0)
 	if err != nil {

@@ -248,8 +248,8 @@ func assessQuorumRisk(v *cluster.View, ownerSet []int32, partition int, all []Me
 				left--
 			}
 			if len(owners) == 2 && left > 0 {
-				// If the other of the two owners has missed writes, owner i has the only copy of those writes and
-				// must not be stopped.
+				// The partition has two owners. If one has missed writes, the other has the only copy of those
+				// writes and must not be stopped.
 				if other := &all[owners[1-j]]; other.pendingHints > 0 || ring.Set(other.reply.Needed).Has(partition) {
 					left = 0
 				}
@@ -345,8 +345,8 @@ func (in *Inspector) FindPeerWithUndeliveredWrites(v *cluster.View, answers []cl
 	holders := map[uint64]string{}
 	for target, kept := range in.hints.Backlogs() {
 		if kept.Hints > 0 || kept.Partitions > 0 {
-			// The target has missed writes that this node holds. Record that with an empty ID, because only the IDs
-			// of other members are ever returned.
+			// Record that the target has missed writes. The holder is this node, whose ID is never returned and can
+			// be left empty.
 			holders[v.Successor(target)] = ""
 		}
 	}

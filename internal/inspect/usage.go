@@ -84,8 +84,8 @@ func (s *usageCollector) isReplicaUpToDate(memberIndex int32, partition int) boo
 }
 
 // chooseOwnerToCountKeys returns the index of the member that should count the partition's keys, or -1 if none can.
-// It favors owners that are up to date, and among those, owners in this data centre. A tie goes to the member whose
-// index is passed as preferred.
+// In order of importance, it favors an owner that is up to date, is in this data centre, and has the preferred
+// index.
 func (s *usageCollector) chooseOwnerToCountKeys(partition, preferred int) (memberIndex int) {
 	best := -1
 	bestRank := 0

@@ -119,9 +119,9 @@ func (r *localKeyCounter) estimateBySampling(ctx context.Context, deadline time.
 	return part, nil
 }
 
-// refineGroupSize corrects the estimated size of a key group by reading the group's first records. Each sampled
-// record stands for many, so sampling overstates any small group that it happens to hit. If time has run out or the
-// read fails, the estimate is returned unchanged.
+// refineGroupSize corrects the sampled size of a key group by reading the group's first records. Sampling
+// overstates small groups: if one record in 1,000 is sampled, a group of three keys that is hit appears to have
+// 1,000. If time has run out or the read fails, the sampled size is returned unchanged.
 func (r *localKeyCounter) refineGroupSize(g usage.KeyGroupSize, until time.Time) report.Size {
 	if run.Since(until) > 0 {
 		return g.Size
@@ -134,9 +134,9 @@ func (r *localKeyCounter) refineGroupSize(g usage.KeyGroupSize, until time.Time)
 			return g.Size
 		}
 		if records == groupCheckRecords || bytes > groupCheckBytes {
-			// Extrapolate the group's size from the records read so far, since a group's keys are spread evenly
-			// over its token range. The extrapolation may miss a few large values, so use it only if the sampled
-			// estimate, g, has far more keys than the extrapolation.
+			// The group is too large to read in full. Its keys are spread evenly over its token range, so
+			// extrapolate from the part read so far. That part may lack a few large values, so keep the size from
+			// random sampling unless its key count is clearly too high.
 			read := tally.Counts().Total
 			size := usage.ScaleSize(read, (1<<32)/float64(rec.Token-first+1))
 			standardError := float64(size.Keys) / math.Sqrt(float64(read.Keys))
@@ -167,10 +167,10 @@ func (r *localKeyCounter) countExactly(ctx context.Context) (part usage.QueryRes
 		}
 		if unchecked >= clockCheckBytes && rec.Token != previous {
 			unchecked = 0
-			// The client sees the token (key hash) at which the scan stops, and must not learn the hashes of keys
-			// that it may not read. So stop at a round number between two tokens. Stopping inside a key group would
-			// still reveal the upper token bits that the group's keys share, so allow extra time to finish the
-			// group.
+			// Choose a stopping point that reveals no key's token (hash). The client receives that point as its
+			// cursor, and must not learn the hashes of keys that it may not read. So stop at a round number between
+			// two tokens. All keys of a group share the upper token bits, which any point inside the group would
+			// reveal, so allow extra time to finish a group.
 			overdue := run.Since(until)
 			inGroup := rec.Token>>32 == previous>>32
 			if inGroup {

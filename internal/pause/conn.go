@@ -86,7 +86,7 @@ func Late(c net.Conn) (waitedThroughPause bool) {
 		return false
 	}
 	_, b := watched.watch.renewHeartbeatIfDue(Longest)
-	// Load checkedPauses first. A concurrent Read sets late before it updates checkedPauses, so the opposite order
-	// could miss the pause.
+	// Load checkedPauses before the late flag. In the opposite order, this function could see the flag unset, a
+	// concurrent Read could then set it and update checkedPauses, and both tests would be false.
 	return watched.checkedPauses.Load() != b.pauses || watched.late.Load()
 }

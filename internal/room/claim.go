@@ -32,8 +32,9 @@ const (
 var ErrFull = fmt.Errorf("%w: other callers hold all the memory for values that are being sent; try again", errs.Overloaded)
 
 // A Claim is one client's memory reservation in a Budget. It implements context.Context, so that it can be passed
-// down to the code that reads values. Reads that share a Claim must run one at a time. A read with a nil Claim has
-// no memory limit, but only the methods that such a read calls accept a nil Claim.
+// down to the code that reads values. Reads that share a Claim must run one at a time.
+//
+// A nil Claim means no memory limit. Only the methods that are called during a read accept a nil receiver.
 type Claim struct {
 	context.Context
 	budget *Budget
@@ -94,8 +95,9 @@ func (c *Claim) Take(bytes int) (fitsInBudget bool) {
 	return c.growReservationLocked(c.mu.used + int64(bytes))
 }
 
-// Cover grows the memory reservation to bytesRead, the total read since Release, and reports whether that fits in
-// the budget. It accounts for values after they were read, for stores that do not reserve memory while reading.
+// Cover accounts for values that have already been read, for stores that do not reserve memory while reading. It
+// grows the reservation to bytesRead, the total since the last Release, and reports whether that fits in the
+// budget.
 func (c *Claim) Cover(bytesRead int) (fitsInBudget bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

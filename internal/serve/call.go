@@ -202,9 +202,9 @@ func (c *clientCall) timeLeft(now time.Time) time.Duration {
 	return left
 }
 
-// refuseIfPastDeadline returns an error reply for a write that has missed its deadline. Clients express deadlines
-// in terms of this process's uptime, which they estimate. The reply includes the true uptime, to correct that
-// estimate. A write is also refused if its deadline refers to another process's uptime.
+// refuseIfPastDeadline returns an error reply for a write that has missed its deadline. A deadline is a value of
+// this process's uptime, which the client can only estimate, so the reply includes the true uptime. A deadline that
+// was computed for another process, such as this node before a restart, cannot be checked and is refused too.
 func (c *clientCall) refuseIfPastDeadline(now time.Time) (p wire.Reply, late bool) {
 	switch k, d := &c.server.clock, c.q.Deadline; {
 	case d.Clock == 0:

@@ -105,8 +105,8 @@ func (t *multiStepCall) end(finalReply wire.Reply) {
 // replyAndAwaitNextRequest sends p as an intermediate reply and waits for the client's next request.
 func (t *multiStepCall) replyAndAwaitNextRequest(ctx context.Context, p wire.Reply) (err error) {
 	if t.unanswered == nil {
-		// The client has already abandoned the call, so there is no request to reply to. This happens when Update
-		// retries its failed callback because the key has changed.
+		// There is no request to reply to, because an earlier wait for the client's next request failed. Update can
+		// still get here: it runs a failed callback again if the key has changed in the meantime.
 		return errCallAbandoned
 	}
 	p.More = true

@@ -24,9 +24,9 @@ const (
 	maxReadBytesPerConn = 32 << 20
 	// maxBytesPerRead limits the memory reserved for one read call.
 	maxBytesPerRead = 8 << 20
-	// maxBytesPerShortRead limits the memory reserved for reads that are expected to be small: the first page of a
-	// key group's scan, or a GetMany on a connection whose recent values were small. Clients send up to 16 such
-	// reads to one node.
+	// maxBytesPerShortRead limits the memory reserved for a read that is expected to be small. Such a read is the
+	// first page of a key group's scan, or a GetMany on a connection whose recent values were small. A client sends
+	// a node up to 16 of them concurrently, and all should fit in the connection's budget.
 	maxBytesPerShortRead = maxReadBytesPerConn / 16
 	// initialSizeEstimate is the value size, in bytes, that is assumed for the first reads of a new connection.
 	initialSizeEstimate = 1 << 20

@@ -78,8 +78,9 @@ func (es *entrySet) find(key string) *cacheEntry {
 	return es.byKey[key]
 }
 
-// add inserts the entry of a new key. Only keys from a scan, which arrive in token order, go into the sorted list.
-// Appending any other key could put a high token at the end, and the scan's later keys would then be out of order.
+// add inserts the entry of a new key. Keys from a scan arrive in token order, and are appended to the sorted list.
+// Other keys go into the map: appending one key with a high token would keep the scan's remaining keys out of the
+// list.
 func (es *entrySet) add(e *cacheEntry, fromScan bool) {
 	if fromScan && es.inOrder.tryAppendInOrder(e) {
 		return
@@ -192,8 +193,9 @@ func (h *Hub) rereadExpiredLocked(now monotonicTime) (untilNextCheck time.Durati
 		// the watch must not show the value.
 		lead := h.life.MaxClockOffset
 		if f.asOf >= f.newestWatcherStart {
-			// No new watcher is waiting for a snapshot, so limit the allowance for clock skew to one tick. The
-			// cache appears to lag by that allowance, which could cause needless Stale events.
+			// Only a new watcher needs the full margin for clock skew, and none is waiting. Cap the margin at one
+			// tick, because the cache appears to lag by the margin until the key is reread. A large lag would cause
+			// needless Stale events.
 			lead = min(lead, tick)
 		}
 		since := now + left - lead

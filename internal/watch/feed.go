@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// minLogLength is the usual number of changes that a watch cache keeps in its log. A watcher that has missed
-	// more changes than the log holds gets a full snapshot instead. In a small cache, the length is capped at twice
-	// the number of keys.
+	// minLogLength is the usual number of recent changes that a watch cache keeps for its watchers. A watcher that
+	// has missed more changes than are kept gets a full snapshot instead. A small cache keeps fewer changes: twice
+	// its number of keys.
 	minLogLength = 4096
 	// A large watch cache keeps one change log entry for every logLengthDivisor keys. The log grows with the cache
 	// because it must hold the changes that occur while a watcher receives a snapshot of all keys.
@@ -73,8 +73,9 @@ type watchCache struct {
 	// awaitingLoad is set until a read quorum of owners has started to report the watch cache's changes. The
 	// initial scan must not start earlier.
 	awaitingLoad bool
-	// lastForgetAt is when the watch cache last dropped a key that a read had found deleted. A scan page requested
-	// before then may still contain the key's old value.
+	// lastForgetAt is when the watch cache last dropped its entry for a deleted key. The initial load rereads the
+	// keys of scan pages that were requested before this time, because such a page could bring back the deleted
+	// value.
 	lastForgetAt monotonicTime
 
 	// dirty holds the keys that must be read again, because an owner's version of them differs from the cached one.
@@ -148,10 +149,9 @@ func (wc *watchCache) chargeMemoryLocked(bytes int64) {
 	}
 }
 
-// cacheToEvictLocked chooses the cache to close when wc's growth exceeds the memory limit. It returns wc itself,
-// unless the largest cache is more than evictionFactor times wc's expected size. In that case it returns the
-// largest cache. Without the factor, two caches of similar size would keep evicting each other as their watchers
-// retry.
+// cacheToEvictLocked chooses the cache to close when wc has grown past the node's memory limit. It chooses the
+// largest cache if that is more than evictionFactor times wc's expected size, and otherwise wc itself. Without the
+// factor, two caches of similar size would keep evicting each other as their watchers retry.
 func (wc *watchCache) cacheToEvictLocked() *watchCache {
 	victim := wc
 	threshold := evictionFactor * wc.expectedMemoryBytesLocked()

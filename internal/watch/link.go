@@ -167,9 +167,9 @@ func (l *longPollLink) delayBeforeNextPoll(p *wire.ChangePollReply, lastPause ti
 	return 0
 }
 
-// pollsOnlyLocallyStoredKeys reports whether the link polls another node only about keys that this node stores too.
-// Such a link can poll less often than other links, because it is needed only to find writes that this node has
-// missed.
+// pollsOnlyLocallyStoredKeys reports whether the link leads to another node, and this node has a replica of every
+// key watched on the link. Changes are then normally noticed locally first. The link can poll less often, because
+// it only finds writes that this node has missed.
 func (l *longPollLink) pollsOnlyLocallyStoredKeys() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()

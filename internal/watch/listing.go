@@ -50,8 +50,9 @@ type ownerSyncState struct {
 	fullyScanned bool
 	// scanning is set while a scan of the owner is queued or running.
 	scanning bool
-	// knownUpTo is the time up to which the cache has learned of all this owner's writes, from completed scans and
-	// previous long polls. A failure of the current long poll does not invalidate this time.
+	// knownUpTo is a time before which the cache knows of every write that this owner stored. It advances when a
+	// scan completes or the long poll restarts, so that progress survives a failed poll. The method writesKnownUpTo
+	// adds the current poll's progress.
 	knownUpTo  monotonicTime
 	nextScanAt monotonicTime
 	failure    error // error from the last scan
@@ -67,11 +68,11 @@ type ownerSyncState struct {
 	interrupted *ownerScan
 }
 
-// An ownerScan records the progress of a scan of one owner's data. It resumes after a failed page, because a scan that
-// takes longer than the interval between failures would otherwise never finish.
+// An ownerScan records the progress of a scan of one owner's data, so that the scan can resume after a failed page.
+// If it started over instead, a long scan on an unreliable network might never finish.
 //
-// Pausing misses no writes, because the owner keeps reporting its changes. If the owner runs a version too old to
-// report changes, the scan is trusted only for writes stored before it began.
+// Writes made during the interruption are not missed, because the owner keeps reporting them. An owner that runs an
+// old version reports nothing, so its scan is trusted only for writes stored before the scan began.
 type ownerScan struct {
 	// began is when the scan started.
 	began monotonicTime
@@ -111,8 +112,9 @@ func (s *ownerSyncState) isMakingProgress(now monotonicTime) bool {
 	return s.failure == nil && (recent(s.lastProgressAt) || waits)
 }
 
-// markScanDequeuedLocked records that the scan of this owner has left its queue. If the scans ahead of it were
-// making progress, the wait counts as progress too, so that a long queue alone does not make the watch look stale.
+// markScanDequeuedLocked records that the scan of this owner has stopped waiting behind other scans. If those scans
+// were advancing, it resets this scan's stall timer, so that time spent in a long but healthy queue does not make
+// the watch look stale.
 func (s *ownerSyncState) markScanDequeuedLocked(now monotonicTime) {
 	if s.isMakingProgress(now) {
 		s.lastProgressAt = now

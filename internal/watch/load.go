@@ -61,9 +61,9 @@ func (h *Hub) readClocks() clockReadings {
 	return clockReadings{h.now(), h.cluster.AgreedNowForExpiry()}
 }
 
-// maybeStartLoadLocked starts the cache's initial load once a read quorum of owners is reporting changes.
-// answeredLink leads to the owner that has just replied. If that owner's software cannot report changes, the load
-// is skipped, and each owner is scanned separately.
+// maybeStartLoadLocked starts filling a new cache once a read quorum of owners is reporting changes. If the owner
+// at the other end of answeredLink runs a version too old to report changes, the cache is filled by a separate scan
+// of each owner instead.
 func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 	confirmed := func(s *ownerSyncState) bool { return s.subscribed }
 	if answeredLink.unsupported {
@@ -394,8 +394,9 @@ func newCacheSizeEstimator(prefix string, lo, hi uint64) cacheSizeEstimator {
 	return cacheSizeEstimator{lo: lo, hi: hi, ofGroup: ofGroup}
 }
 
-// addPage adds the live keys of a scan page, which ends at endToken, to the sample. Keys in key groups would skew
-// the estimate, because their tokens are clustered. They are counted only if the watch is on a single group.
+// addPage adds the live keys of a scan page, which ends at endToken, to the sample. It skips keys that belong to a
+// key group, unless the watch is on that group. The estimate assumes evenly spread tokens, and a group's tokens lie
+// close together.
 func (c *cacheSizeEstimator) addPage(records []replica.KeyRecord, endToken uint64, now time.Time) {
 	c.reached = endToken
 	stamp := vclock.NewStamp(now)

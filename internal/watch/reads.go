@@ -153,9 +153,10 @@ func (wc *watchCache) readQueuedKeys() {
 	}
 }
 
-// timeForEvaluatingTTLs returns the time against which to check the TTLs in r. That is the start of the read, or the time
-// of r's newest sibling if that is later. Otherwise a watch could show two siblings together although one expired
-// before the other was written.
+// timeForEvaluatingTTLs returns the time against which to check the TTLs in r. Normally that is when the read
+// began. If a sibling was written during the read, the sibling's write time is used, capped at the current time.
+// Otherwise, if value A expired during the read and B was written afterwards, the watch would show A and B
+// together.
 func (h *Hub) timeForEvaluatingTTLs(r *replica.Record, began time.Time) time.Time {
 	if !r.Causal {
 		return began
@@ -283,9 +284,9 @@ func expiryTimeOfRemovedValue(old *KeyState[ReadResult], r ReadResult) (unixMill
 // finishReadLocked marks e as clean if the finished read included all the writes that owners have reported.
 // Otherwise e stays dirty and is read again at every tick (rule: watch-cover).
 //
-// A quorum read can miss a write that only one owner has stored so far. The cache cannot simply wait for a second
-// owner to report that write: the second owner could store it, complete the write's quorum, and become unreachable
-// before reporting.
+// Waiting for another report instead could miss a write. Suppose that owner A reports a write, and a read from B
+// and C does not find it yet. B then stores the write, which completes its quorum, and becomes unreachable before
+// reporting it. No further report arrives.
 func (wc *watchCache) finishReadLocked(e *cacheEntry, readStart monotonicTime, changedDuringRead bool) {
 	e.queued = false
 	e.readAt = readStart

@@ -221,9 +221,9 @@ func (o *changeReporter) serveLink(l *inboundPollLink) {
 	for {
 		now := run.Now()
 		asked, p, next := l.takeDueReply(now)
-		// Check for new partition owners and data loss only after collecting the reports. In the opposite order,
-		// either event could occur between the two steps, and the reply would wrongly claim to list every changed
-		// key.
+		// Collect the reports first, and only then check for a change of owners or a data loss. Both events change
+		// this node's data without producing reports. If the check came first, an event right after it would go
+		// unnoticed, and the reply would wrongly claim to list every changed key.
 		if place := o.store.Place(); place.Number != l.generation.Epoch && ownersUnchangedSince(place, l.generation.Epoch) {
 			l.generation.Epoch = place.Number
 		}

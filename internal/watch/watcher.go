@@ -115,9 +115,9 @@ func (w *Watcher) AwaitUpdate(ctx context.Context, woken run.Signal) (Update[Rea
 	return Update[ReadResult]{}, errs.Closed
 }
 
-// takeUpdate fills in all fields of n except States, and returns the changed entries. It holds Hub.mu across both
-// steps. Otherwise a change could arrive between them, and n could claim that the consumer has caught up although
-// that change is missing from the entries.
+// takeUpdate returns the entries that have changed, and fills in all fields of the update n except States. It does
+// both under one lock, so that an update that says "caught up" never lacks a change that arrived between the two
+// steps.
 func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*cacheEntry, ok bool, err error) {
 	f := w.cache
 	h := w.cache.hub
@@ -175,9 +175,9 @@ func (w *Watcher) isFirstSnapshotReadyLocked() bool {
 	return w.cache.asOf >= w.start || (!defences.WatchStart && w.cache.asOf > 0)
 }
 
-// isStaleLocked reports whether the cache was last known to be up to date more than StaleAfter ago. It returns
-// false while a new watcher's initial load makes progress, because a Stale event would make the client start over
-// on another node.
+// isStaleLocked reports whether the watch has been unable for StaleAfter to confirm that it is up to date. A new
+// watcher is not stale while its cache is still loading and making progress. A Stale event would make the client
+// abandon that load and start over on another node.
 func (w *Watcher) isStaleLocked(now monotonicTime) bool {
 	return now-max(w.cache.asOf, w.start) > StaleAfter && (w.begun || !w.cache.isLoadingLocked(now))
 }

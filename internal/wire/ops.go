@@ -168,9 +168,9 @@ type ClusterLayout struct {
 // A LayoutRequest is the body of an AwaitLayout request. It carries the latest epoch that the client knows.
 type LayoutRequest struct{ Epoch uint64 }
 
-// AndGet is a prefix for the mutation in a Mutate request, and asks the node to return the resulting item. A node
-// that lacks this feature cannot decode the prefixed mutation, and so refuses the request. That is the reason for
-// using a prefix rather than an option.
+// AndGet is a prefix for the mutation in a Mutate request, and asks the node to return the resulting item. It is a
+// prefix rather than an option so that an older node fails to decode the mutation, and refuses the request without
+// applying it.
 const AndGet = "\x00"
 
 // Contains turns a Get into a test for an element of a set. The request's Value is this prefix followed by the

@@ -113,9 +113,9 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 	return bytes, nil
 }
 
-// RunAntiEntropyWith tries anti-entropy with node uid for the key's partition, twice. The first attempt runs
-// normally, and yields err. The second skips the local check that both nodes own the partition, and yields the
-// peer's response as peerErr.
+// RunAntiEntropyWith tests whether each side accepts anti-entropy for the key's partition. err is the result of a
+// normal exchange between db and the peer with the given UID. peerErr is the peer's answer to a raw request, which
+// bypasses db's check that both nodes own the partition.
 func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, peerErr error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
