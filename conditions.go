@@ -17,9 +17,9 @@ import (
 // This file logs when a condition begins and ends. A condition is a lasting state that an operator should know
 // about, such as an unreachable member.
 //
-// Every node checks the conditions that it can detect locally. Only one node polls the members for the others,
-// which keeps the traffic linear in the size of the cluster. While the quorum is lost, all nodes poll; see
-// outageTracker.
+// Every node checks the conditions that it can detect locally. Only one node polls the members for the remaining
+// conditions, which keeps the traffic linear in the size of the cluster. While the quorum is lost, all nodes poll;
+// see outageTracker.
 
 const (
 	// conditionCheckInterval is how often a node checks its own status for problems to log. The extra nanoseconds

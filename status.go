@@ -176,7 +176,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 type statusMode int
 
 const (
-	// requestedStatus queries the members concurrently, because a caller is waiting.
+	// requestedStatus runs the different kinds of status query concurrently, because a caller is waiting.
 	requestedStatus statusMode = iota
 	// backgroundStatus sends one query after the other, which keeps simulations deterministic.
 	backgroundStatus

@@ -219,8 +219,8 @@ type Usage struct {
 	// zero in each run.
 	Start  int64
 	Uptime time.Duration
-	// Calls counts the member's client calls. Bytes counts its network traffic plus the bytes written to its
-	// write-ahead log.
+	// Calls counts the calls that the member has coordinated, plus the replica writes that it has served. Bytes
+	// counts its network traffic plus the bytes written to its write-ahead log.
 	Calls, Bytes int64
 	// CPU is the processor time that the process has used, and may wrap around. It is meaningful only when divided
 	// by Cores, because both fields may be scaled up to express a container's fraction of a core.

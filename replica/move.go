@@ -189,8 +189,8 @@ type Report struct {
 	// Pulls is the number of partitions that the member must copy from other nodes. Pending is how many of those
 	// partitions it has not finished copying.
 	Pulls, Pending uint64
-	// Records and Bytes count the rebalancing data that the member has received since it started. Rate is the
-	// transfer speed in bytes per second.
+	// Records and Bytes count the data that the member has received for this rebalancing since its last restart.
+	// Rate is the transfer speed in bytes per second.
 	Records, Bytes, Rate uint64
 	// Left estimates how long the member needs to finish copying its partitions. It is 0 if there is no estimate.
 	Left time.Duration

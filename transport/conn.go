@@ -411,7 +411,7 @@ func (b *memoryBudget) release(bytes int) {
 	}
 }
 
-// A message is compressed if its size is between minCompressed and maxCompressed bytes. Below that range
+// If compression is enabled, it applies to messages of minCompressed to maxCompressed bytes. Below that range
 // compression gains nothing. The upper limit bounds what a receiver has to allocate.
 const (
 	minCompressed = 256

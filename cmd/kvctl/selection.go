@@ -98,8 +98,8 @@ func (s *selection) scan(
 }
 
 // checkGrant warns if the client's grant may hide selected keys. It returns the key prefix to use for a scan of all
-// groups. That prefix is normally groupMarker. It is "" if the grant is limited to certain prefixes, because these
-// never include groupMarker.
+// groups, which is normally groupMarker. A grant that is limited to certain prefixes never includes groupMarker, so
+// the result is "" if the grant is limited or could not be fetched.
 func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (allGroups string, err error) {
 	if r.Client == nil || s.group.given {
 		// An archive has no grants, and the scan of one group is either complete or rejected.
@@ -129,7 +129,8 @@ func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (all
 
 // searchOmittedGroups runs after a prefix scan, which skips keys in groups, and prints a note if the name of a
 // group begins with s.prefix. Groups have no index, so the search is a second scan with opts. It stops at the first
-// match. Its default time limit is a tenth of scanTime, the duration of the prefix scan.
+// match. Its default time limit is a tenth of the prefix scan's duration (scanTime), but at least
+// minGroupSearchTime.
 func (s *selection) searchOmittedGroups(
 	ctx context.Context, kv kvstore.KV, out *output, scanTime time.Duration, opts ...kvstore.ScanOption,
 ) {

@@ -38,8 +38,8 @@ func runAtomicGroup(rs []*request) error {
 	}
 	done, err := first.tryUpdateAtomically(first.key, edit)
 	if !done {
-		// The server's consistency level for writes does not use Paxos. These commands must be atomic, so run them
-		// at consistency level Strong.
+		// The update could not use Paxos, typically because the server's consistency level for writes is too low.
+		// These commands must be atomic, so run them at consistency level Strong.
 		return first.updateAtomically(first.key, kvstore.Strong, edit)
 	}
 	return err

@@ -209,7 +209,8 @@ func (u *atomicUpdate) decodeAndEdit(it kvstore.Item) ([]byte, error) {
 // run executes the update with change as its function, and repeats it after a conflict.
 func (u *atomicUpdate) run(level kvstore.Consistency, change func(kvstore.Item) ([]byte, error)) error {
 	r := u.request
-	// Scripts and transactions do not count as simple updates, because they may run for a long time.
+	// Simple lets the store run the update's function without a timeout. Leave it unset for scripts and
+	// transactions, which may run for a long time.
 	u.step.Simple = !r.cmd.hasFlag(flagScript) && r.cmd.name != "exec"
 	for outcomeUnknown := false; ; {
 		r.releaseValueMemory()
