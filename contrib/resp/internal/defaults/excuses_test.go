@@ -60,7 +60,7 @@ var excuses = []excuse{
 	{
 		"docs/guarantees.md",
 		"A causal write is not atomic. While it is in progress, a read may return both the new value and the value " +
-			"being replaced. A condition on that read's version still holds after the old value has disappeared.",
+			"being replaced. `IfUnchanged` still accepts the version from such a read after the old value has disappeared.",
 		replacedLater,
 	},
 	{
