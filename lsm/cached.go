@@ -164,8 +164,8 @@ const (
 	// the average cost of a read. Doing it on every read would occupy all cores for seconds.
 	warmEvery = 16
 	// warmLargeEvery is the shortest interval, in table reads, at which a read also caches the neighbouring
-	// records. Tables with large records use intervals down to this one, because each read finds fewer neighbours
-	// there.
+	// records. The interval shrinks from warmEvery to this one as a table's mean record size grows beyond
+	// smallRecordBytes, because each read then finds fewer neighbours.
 	warmLargeEvery   = 4
 	smallRecordBytes = 128
 

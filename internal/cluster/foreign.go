@@ -518,8 +518,9 @@ const (
 	// this node.
 	conflictRecheckAfter = 5 * time.Second
 	// conflictExpiresAfter is how long this node keeps warning that an address leads to another cluster or to a
-	// copy of this node. It counts from the last handshake that showed the conflict. A successful handshake does
-	// not end the warning sooner, because the peer may merely have omitted its cluster ID.
+	// copy of this node. It counts from the last handshake that showed the conflict. The warning ends sooner if the
+	// peer identifies itself as another node of this cluster. A handshake without a cluster ID does not end it,
+	// because peers sometimes omit that ID.
 	conflictExpiresAfter = 30 * time.Second
 )
 

@@ -38,8 +38,8 @@ type paxosBatch struct {
 	// A Paxos ballot number is a timestamp, normally the current time. usesLowestBallot is set if the batch writes
 	// no new value and uses the lowest possible number instead, so as not to supersede concurrent writes.
 	usesLowestBallot bool
-	// aheadOfClock is set if the proposer picked a timestamp slightly in the future as its Paxos ballot, so that
-	// puts in flight are unlikely to supersede the ballot.
+	// aheadOfClock is set if the Paxos ballot, a timestamp, lies far enough in the future that puts in flight are
+	// unlikely to supersede it.
 	aheadOfClock bool
 	readOnly     bool                // no call in the batch can write
 	found        paxos.PrepareResult // the records that came with the promises

@@ -390,8 +390,9 @@ func (t *writeTally) ownersNeedingHint(targets []cluster.Target) (uids []uint64)
 //   - Never visible at a majority: no quorum read has returned the value, so a retry is safe.
 type writeVisibilityReports struct {
 	// wasVisible lists the UIDs of the owners at which readers could see the write at some time. neverVisible lists
-	// the owners that answered "never visible" in every attempt. An owner is left out of neverVisible if any of its
-	// replies was lost. That reply may have said "visible", and the owner may have forgotten since.
+	// the owners that, in every attempt, answered "never visible" or refused the write for its outdated epoch. An
+	// owner is left out of neverVisible if any of its replies was lost. That reply may have said "visible", and the
+	// owner may have forgotten since.
 	wasVisible, neverVisible []uint64
 	verdict                  paxos.WriteVisibility
 }

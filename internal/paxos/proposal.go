@@ -266,8 +266,8 @@ func (f *PrepareResult) MayHaveReplacedCausalWrite(writeID vclock.Dot) bool {
 // with writeID in its history. The result is:
 //   - Applied, if the write is still the key's value or a Paxos write has read it.
 //   - Lost, if a Paxos write replaced it without reading it.
-//   - Overwritten, if another last-writer-wins write replaced it. The record does not show whether readers saw the
-//     value first, so the caller must ask the owners.
+//   - Overwritten, if another last-writer-wins write replaced it. Such a write reads nothing, so the record does
+//     not show whether this one took effect first. The caller must ask the owners whether it was ever visible.
 //   - Unknown, if the evidence is gone, for example because causal writes have erased the Paxos header.
 func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 	var h ValueHeader

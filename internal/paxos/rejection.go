@@ -333,8 +333,11 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 }
 
 // MayRejectWrite reports whether this owner may have rejected the given write, or may reject it when it arrives.
-// Call it only if the owner already holds a newer write. If paxosConflictsOnly is set, only rejections caused by a
-// Paxos ballot count.
+// The result is false if the owner remembers voting for the write.
+//
+// If paxosConflictsOnly is set, only a conflict with a higher Paxos promise counts, including one that the owner may
+// have discarded. Otherwise the method assumes a conflict, so the caller must know that the owner holds a newer
+// write.
 func (a *Acceptor) MayRejectWrite(token uint64, writeID vclock.Dot, paxosConflictsOnly bool) bool {
 	metBallot := a.VoteOnWrite(token, writeID, nil) != 0 || a.ranges[tokenRangeIndex(token)].maxForgotten.Load() > writeID.Stamp
 	return (metBallot || !paxosConflictsOnly) && !a.hasVoted(token, writeID)

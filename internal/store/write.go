@@ -176,9 +176,9 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 	return Handled
 }
 
-// needsRetryTracking reports whether this node must remember if rec becomes the newest version of its key. A
-// coordinator needs to know that before it retries a write with a new timestamp. If a reader has already seen the
-// first attempt, the retry could apply the write twice (rule: plain-once).
+// needsRetryTracking reports whether this node must keep track of rec becoming the newest version of its key, which
+// makes it visible to readers. A coordinator needs to know that before it retries a write with a new timestamp. If
+// a reader has already seen the first attempt, the retry could apply the write twice (rule: plain-once).
 //
 // Only last-writer-wins and Paxos writes are tracked. A copy that arrives through repair is tracked too, unless the
 // client's call has already timed out.

@@ -126,8 +126,8 @@ func (w *WaitLog) DelaysSince(key string, callStart time.Time) (delays []Delay) 
 func MainDelayCauses(callDuration time.Duration, delays []Delay) (names []string) {
 	var sums []Delay
 	for _, d := range delays {
-		// If an Update callback or another Paxos ballot took most of the call's time, report it as the only cause.
-		// It blocked the key, so the other waits recorded for that key are side effects.
+		// If an Update callback or another Paxos ballot took over two thirds of the call's time, report it as the
+		// only cause. It blocked the key, so the other waits recorded for that key are side effects.
 		if (d.Cause == Function || d.Cause == Lease) && d.Took > callDuration*2/3 {
 			return []string{d.Cause.String()}
 		}

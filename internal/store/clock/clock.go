@@ -21,9 +21,10 @@ import (
 // a new bound about this often. After a crash, the node waits at most this long for the time to pass the bound.
 const ceilingAhead = 2 * time.Second
 
-// These constants set how far ahead the clock saves its upper bound on timestamps when the disk is slow. Writes
-// stall if the clock reaches the bound before the next one is synced. With syncs of 3 s, for example, the bound is
-// 12 s ahead and is renewed when 6 s are left. That suffices even if the sync takes twice as long as usual.
+// These constants set how far ahead the clock saves its upper bound on timestamps when the disk is slow: by the
+// duration of ceilingAheadSyncs syncs, up to maxCeilingAhead. Writes stall if the clock reaches the bound before
+// the next one is synced. With syncs of 3 s, for example, the bound is 12 s ahead and is renewed when 6 s are left.
+// That suffices even if the sync takes twice as long as usual.
 const (
 	ceilingAheadSyncs = 4
 	maxCeilingAhead   = 30 * time.Second

@@ -34,8 +34,8 @@ func (a *arena) alloc(n int) []byte {
 		a.mu.rest = a.mu.rest[n:]
 		return b
 	}
-	// Allocate a small block first, and then double the arena's size with each block. A single full-size block
-	// would take most of a small LSM tree's memory budget.
+	// Allocate a small block first, and then double the arena's size with each block, until blocks reach the pool's
+	// buffer size. A single block of that size would take most of a small LSM tree's memory budget.
 	block := min(max(a.bytes.Load(), firstBlockBytes), int64(a.pool.MinBufferBytes()))
 	b := a.pool.Get(max(n, int(block)))
 	offheap.Prefault(b)
