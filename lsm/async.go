@@ -18,7 +18,8 @@ import (
 // nondeterministic.
 const asyncBatchDelay = 2*time.Millisecond + 13*time.Nanosecond
 
-// applyAsync returns when the batch is in the buffer and visible. It waits only while the buffer is full.
+// applyAsync returns once the batch is in the WAL buffer and visible to readers. It waits only while that buffer is
+// full.
 func (t *Tree) applyAsync(batch []Record, w *writeWaiter) error {
 	for {
 		if t.logBlocked.Load() {
@@ -92,8 +93,8 @@ func (t *Tree) awaitAsyncCommitGroup(linger *time.Timer) {
 	if t.closing.Load() {
 		return
 	}
-	// Under SyncEvery, do not wait for more batches while the sync timer is stopped. A WAL write starts that timer,
-	// so postponing the write would postpone the sync too.
+	// Under SyncEvery, the first unsynced WAL write starts the sync timer. Do not hold that write back to collect
+	// more batches, because that would delay the sync too.
 	delaysSync := t.sync.timer != nil && !t.sync.armed
 	if !t.severalWriters || delaysSync {
 		t.queue.Wait(!t.severalWriters)
@@ -129,8 +130,8 @@ func (t *Tree) commitAsync() (committed bool) {
 	return committed
 }
 
-// isFromSubmit reports whether a WAL entry was queued by Tree.Submit. All other entries either wait for a sync or
-// are already in the memtable.
+// isFromSubmit reports whether a WAL entry was queued by Tree.Submit. Such an entry is not in the memtable yet, and
+// can be inserted without waiting for a sync.
 func isFromSubmit(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 
 // prepareAsyncCommit runs before a WAL write under an asynchronous sync policy. It rotates the memtable if
@@ -261,8 +262,8 @@ func (r *run) mayHaveRecordsInWAL() bool {
 	return slices.ContainsFunc(r.files, (*tableFile).mayHaveRecordsInWAL)
 }
 
-// lastMemtableWithWALCopiesOf returns the number of the memtable whose flush will remove the last copies of these
-// runs' records from the WAL.
+// lastMemtableWithWALCopiesOf returns a memtable number. Once that memtable is flushed, the WAL holds no copies of
+// the records in runs.
 func lastMemtableWithWALCopiesOf(runs []*run) (last uint64) {
 	for _, r := range runs {
 		for _, f := range r.files {

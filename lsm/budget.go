@@ -9,17 +9,18 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// This file is the only place that divides the memory budget, Options.MemoryBytes:
+// This file is the only place that divides the memory budget, M = Options.MemoryBytes. There are four shares:
 //
 //	memtables  MaxMemtables x MemtableBytes     active and immutable memtables, and their memory pool
 //	log        2 x LogBufferBytes               one half is filled while the other is written
 //	work       MemtableBytes/2 + M/16 <= 32 MiB sorting for a flush; tokens and buffers of flush and compaction; the Go heap
 //	tables     the rest                         indexes and filters of tables, and the record cache
 //
-// Unset options are derived from M = MemoryBytes. MemtableBytes is M/4/MaxMemtables, up to 64 MiB. LogBufferBytes
-// is M/64, up to 8 MiB. Both are at least 64 KiB. CacheBytes is the "tables" share. If M is unset, the other
-// options have their defaults, the "tables" share is CacheBytes, and M is the sum. If the process has too little
-// memory for the defaults, DefaultMemory is divided instead.
+// Unset options are derived from M. MemtableBytes is M/4/MaxMemtables, up to 64 MiB. LogBufferBytes is M/64, up to
+// 8 MiB. Both are at least 64 KiB. CacheBytes is the "tables" share.
+//
+// If M itself is unset, it becomes the sum of the shares, with CacheBytes as the "tables" share. Unset options then
+// have their defaults, or are derived from DefaultMemory if the process has too little memory for the defaults.
 //
 // Within the "tables" share, indexes and filters have priority, since each saves reads for all records of its
 // table. They may use 3/4 of the share, and the filters of upper runs, which save the most reads, up to 15/16. The

@@ -22,8 +22,9 @@ var (
 	// ErrUncertain means that the write-ahead log failed during this write, so the next Open may or may not find
 	// it. The error then also matches ErrReadOnly.
 	//
-	// Put and Delete also return ErrUncertain if their retry with a higher timestamp fails. In that case the first
-	// attempt was written, and a read shows whether it took effect.
+	// Put and Delete write a second time, with a higher timestamp, if a stored record may hide their first write.
+	// If the second write fails, they also return ErrUncertain. A read then shows whether the first write took
+	// effect.
 	ErrUncertain = errors.New("lsm: the outcome of the write is unknown")
 	// ErrNoSpace means that the volume is full. Nothing was written. Writes succeed again once space is free.
 	ErrNoSpace = vfs.ErrNoSpace

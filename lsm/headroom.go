@@ -34,9 +34,9 @@ type spaceState struct {
 	shortfall atomic.Int64
 	// bytesToDelete estimates how many bytes of keys and values must be deleted before puts are accepted again.
 	bytesToDelete atomic.Int64
-	// lowSpaceAllowance is how many more bytes a nearly full volume accepts in records that have Record.Owed set.
-	// The tombstone GC horizon cannot advance without these records, so refusing them would keep tombstones on
-	// disk.
+	// lowSpaceAllowance is the remaining byte quota for records marked Record.Owed, which even a nearly full volume
+	// accepts. The tombstone GC horizon cannot advance without these records, so refusing them would keep
+	// tombstones on disk.
 	lowSpaceAllowance atomic.Int64
 	// nextCheckAt schedules the next check of the free space. The check is due once this many bytes have been
 	// written to the WAL since Open.
@@ -49,7 +49,7 @@ type spaceState struct {
 	maxBuffered    atomic.Int64
 	checkSignal    chan struct{} // capacity 1: wakes headroomLoop
 	checkDone      chan struct{} // capacity 1: wakes awaitSpaceCheck
-	samplingSignal chan struct{} // capacity 1: wakes samplingLoop while puts are refused
+	samplingSignal chan struct{} // capacity 1: makes samplingLoop look for garbage when disk space is low
 
 	claimed atomic.Int64 // bytes that the running compactions may write to this volume
 
@@ -71,10 +71,12 @@ const (
 	// compactionWaitPause is the length of the pauses that slow down WAL writes once they start to use the disk
 	// space reserved for compactions.
 	compactionWaitPause = 250 * time.Millisecond
-	// Free space is checked again after 1/spareDivisor of the spare space has been written. Other programs use the
-	// volume too, so the interval is capped at 1/spareDivisor of a memtable.
+	// spareDivisor sets how often free disk space is checked. A check is due once writes have used 1/spareDivisor
+	// of the unreserved space. Since other programs may fill the volume too, it is due at the latest after
+	// MemtableBytes/spareDivisor bytes.
 	spareDivisor = 4
-	// minCheckBytes is the usual minimum of WAL bytes between two checks of the free space.
+	// minCheckBytes is the least that must be written to the WAL before another check of the free space is due.
+	// Trees with very small memtables check sooner.
 	minCheckBytes = 64 << 10
 	// Acknowledged writes in the WAL buffer are limited to 1/bufferedDivisor of the spare disk space. The fraction
 	// is small because there are two buffers, and each byte needs disk space three times: in the WAL, in the
@@ -85,8 +87,8 @@ const (
 	maxCompactionHeadroom = 1 << 30
 	// The WAL and flushes may borrow 1/loanDivisor of the space reserved for compactions.
 	loanDivisor = 4
-	// smallSystemValueBytes is the largest value of a system key that a nearly full volume still accepts. Keys at
-	// SystemToken have no such limit.
+	// smallSystemValueBytes is the size up to which a nearly full volume still accepts values in the range of
+	// system tokens. The last token of that range, SystemToken, is exempt from the limit.
 	smallSystemValueBytes = 64
 	// minGarbageShare is the smallest share of garbage that justifies compacting a keyspace slice, even on a full
 	// volume.
@@ -203,13 +205,13 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	refusingPuts := slack < 0
 	t.space.shortfall.Store(-slack)
 	t.space.bytesToDelete.Store(v.bytesToDelete(-slack))
-	// Set the allowance for records that tombstone GC is waiting for (Record.Owed), which even a nearly full volume
-	// accepts. They get only a fraction of the space that flushes and compactions leave, since each byte is stored
-	// several times.
+	// Even a nearly full volume accepts the records that tombstone GC needs (Record.Owed). Limit them to a fraction
+	// of the unreserved space, because each byte written is stored several times.
 	t.space.lowSpaceAllowance.Store((free - forFlush - forCompaction) / spareDivisor)
 	spare := slack
 	if refusingPuts {
-		// Count the output of running compactions as free, since their inputs will be deleted.
+		// Running compactions use extra space only until they delete their inputs. Count the bytes that they have
+		// written so far as free.
 		written := max(t.space.claimed.Load()-t.pacing.reading.Load(), 0)
 		spare = free + written - v.unflushedBytes() - forCompaction
 	}
@@ -232,8 +234,9 @@ func (v *version) unflushedBytes() (bytes int64) {
 	return bytes
 }
 
-// limitWALToSpareSpace limits WAL writes, preallocation and buffering so that together they fit into the spare bytes
-// until the next check. Buffered writes count because an asynchronous WAL has already acknowledged them.
+// limitWALToSpareSpace keeps the WAL from using more than the given spare disk space before free space is measured
+// again. It limits writes, preallocation and buffering. Buffered writes count because an asynchronous WAL has
+// already acknowledged them.
 func (t *Tree) limitWALToSpareSpace(logged, spare int64) {
 	t.space.mustCheckAt.Store(logged + spare/spareDivisor)
 	t.log.SetPreallocLimit(spare / spareDivisor)
@@ -245,7 +248,7 @@ func (t *Tree) limitWALToSpareSpace(logged, spare int64) {
 }
 
 // bytesToDelete estimates how many bytes of keys and values must be deleted to free the given disk space. It allows
-// for compression, and for garbage too small to trigger a compaction.
+// for compression. It also adds a margin, because deleting only a little data triggers no compaction.
 func (v *version) bytesToDelete(free int64) int64 {
 	stays := minGarbageShare*float64(v.bytes) + float64(minGarbageBytes*len(v.slices))
 	rawPerStored := max(float64(v.rawBytes)/float64(max(v.bytes, 1)), 1)
@@ -276,8 +279,8 @@ func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 	defer func() { <-t.space.fileLock }()
 	held := t.space.fileBytes.Load()
 	availableBytes := forCompaction + slack
-	// Do not preallocate the space that running compactions need, or long compactions would always run out of it.
-	// Also leave alone any space that was just freed for a flush.
+	// The headroom file must not grow into the space that running compactions need, or long compactions would
+	// always run out of space. Nor may it take space that was just freed for a flush.
 	unclaimed := availableBytes - t.space.claimed.Load()
 	if t.isFlushReserveAwaitingRecreation() {
 		unclaimed = 0

@@ -64,7 +64,7 @@ func (c *memCursor) Close() error {
 type runCursor struct {
 	files  []*tableFile // the current table, followed by the remaining ones
 	lo, hi uint64
-	v      *version    // provides the dropped ranges of the tables
+	v      *version    // tells which token ranges were dropped from each table and must be skipped
 	it     *table.Iter // nil before the first table and after the last
 	in     openTable   // the current table
 	err    error

@@ -49,7 +49,7 @@ type tableResource struct {
 	filterParts int // how many sixteenths of the filter are loaded
 	pins        atomic.Int64
 	used        atomic.Bool // the CLOCK reference bit of a file
-	position    int         // index in the list of its rank; guarded by metadataCache.mu
+	position    int         // index in metadataCache.mu.parts[rank]; guarded by metadataCache.mu
 	retiredAt   uint64      // the RCU generation at eviction
 }
 
@@ -85,8 +85,8 @@ func (p *tableResource) release() error {
 // A metadataCache limits the memory of table indexes and filters, and the number of open table files.
 //
 // A table's top-level index stays in memory once it is read. Filters and full indexes are loaded only if they fit.
-// They are evicted only for top-level indexes or resources of a lower rank, so reads cannot thrash the cache. Files
-// are closed by the CLOCK algorithm and reopened on demand.
+// To prevent thrashing, they give up their memory only to something more important: a top-level index, or a
+// resource with a lower evictionRank. Files are closed by the CLOCK algorithm and reopened on demand.
 //
 // Readers query a filter inside an RCU read section, without pinning it. I/O and other long uses need a pin. An
 // evicted resource is freed once a grace period has passed and its last pin is gone.
@@ -308,7 +308,8 @@ func (o *openTable) release() error {
 // memory.
 func (f *tableFile) open() (openTable, error) { return f.openWithReaderSlot(int(f.ID % readSlots)) }
 
-// openWithReaderSlot is like open, but uses the given RCU reader slot.
+// openWithReaderSlot is like open, but lets the caller choose a shard of the RCU reader counters, to avoid
+// contention between cores.
 func (f *tableFile) openWithReaderSlot(slot int) (o openTable, err error) {
 	grace := &f.t.metadata.rcu
 	in := grace.enter(slot)
@@ -529,9 +530,8 @@ func (f *tableFile) removeOrQuarantine() {
 // sixteenths of each filter are loaded.
 type filterSizes [table.FilterParts + 1]int64
 
-// When memory is short, Bloom filters are only partly loaded. minFilterRegrowth is how many more sixteenths of a
-// filter must fit before it is reloaded. With a lower threshold, large filters would be reread whenever small
-// tables come and go.
+// A partly loaded Bloom filter is reloaded when there is memory to enlarge it by minFilterRegrowth sixteenths of
+// its full size. With a lower threshold, large filters would be reread whenever small tables come and go.
 const minFilterRegrowth = 3
 
 // adjustFilterSizeTotalLocked adds a table's Bloom filter size to the total of its level, or subtracts it if sign
@@ -575,16 +575,16 @@ func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes 
 	for _, p := range m.mu.parts[r] {
 		if p.filterParts <= parts-minFilterRegrowth || (p.filterParts < parts && ample) {
 			m.evictLocked(p)
-			// Stop after evicting one Bloom filter for reloading at a larger size. Reads of a table are slower
-			// until its filter is back, so the filters are enlarged one at a time.
+			// The next reader reloads the evicted Bloom filter at a larger size. Reads of its table are slower
+			// until then, so enlarge only one filter at a time.
 			break
 		}
 	}
 	return min(max(m.mu.bytes[r], sizes[parts]), availableBytes)
 }
 
-// updateFilterRank updates the accounting after the level of a newly ingested table has changed. It returns evicted
-// resources that the caller must release.
+// updateFilterRank is called once an ingested table has its final level, and counts the table's Bloom filter
+// against that level's memory. It returns evicted resources that the caller must release.
 func (m *metadataCache) updateFilterRank(f *tableFile) (free []*tableResource) {
 	m.mu.Lock()
 	if r := f.filterRank(); f.topIndexBytes > 0 && r != f.countedRank {
@@ -605,7 +605,8 @@ func (m *metadataCache) updateFilterRank(f *tableFile) (free []*tableResource) {
 //
 // Invariant: readers do no I/O and do not block between enter and leaveRCU.
 type rcuState struct {
-	// flips counts the phase changes. Its parity selects the counter that new readers increment.
+	// Readers register in one of two sets of counters, so that the other set can drain. flips counts the switches
+	// between the sets, and flips%2 is the current set, or phase.
 	flips atomic.Uint64
 	slots [readSlots]rcuSlot
 }
@@ -630,10 +631,12 @@ func (g *rcuState) generation() uint64 { return g.flips.Load() }
 // hasGracePeriodPassed reports whether all readers that were active in the given generation have left. It advances
 // the phase if it can, and never blocks. It must not be called concurrently.
 func (g *rcuState) hasGracePeriodPassed(generation uint64) bool {
-	// Readers count themselves in one of two sets of counters, chosen by the current phase. Switch the phase twice,
-	// each time only when the inactive set is zero, so that both sets get checked. Either set may count an old
-	// reader: a reader can load the phase, stall during a switch, and then increment the inactive set. A reader
-	// that increments after the check is harmless, because the pointer to be freed is already unpublished.
+	// Active readers are counted in two sets of counters, and new readers use the current set. Switch sets whenever
+	// the other set is zero. After two switches, both sets have been seen empty.
+	//
+	// One switch is not enough, because a reader can choose a set, stall during a switch, and then increment the
+	// set that is no longer current. A reader that increments after the check is harmless: it can no longer load
+	// the pointer to be freed.
 	for g.flips.Load() < generation+2 {
 		other := (g.flips.Load() + 1) % 2
 		for i := range g.slots {

@@ -30,8 +30,8 @@ var (
 	SyncNever = SyncPolicy{async: true}
 )
 
-// SyncEvery is like SyncNever, but syncs d after the first unsynced write. If d is zero or negative, it returns
-// SyncAlways.
+// SyncEvery is like SyncNever, but syncs the log once the duration d has passed since the first unsynced write. If
+// d is zero or negative, it returns SyncAlways.
 func SyncEvery(d time.Duration) SyncPolicy {
 	if d <= 0 {
 		return SyncAlways
@@ -72,9 +72,9 @@ type Options struct {
 	// 1/4 for memtables (up to 64 MiB each), 1/32 for log buffers (up to 8 MiB each), up to 3/32 for working
 	// memory, and the rest for indexes, filters and the cache.
 	//
-	// Indexes and filters take about 2 bytes per key with 100-byte values, and 8 bytes with 1 kB values. Beyond 3/4
-	// of the memory that they share with the cache, they stay on disk and a get needs two reads. A budget below 64
-	// MiB may be exceeded by up to about 16 MiB.
+	// Indexes and filters take about 2 bytes per key with 100-byte values, and 8 bytes with 1 kB values. They may
+	// use 3/4 of the memory that they share with the cache. Those that do not fit stay on disk, and a get then
+	// needs two reads. A budget below 64 MiB may be exceeded by up to about 16 MiB.
 	//
 	// The default is the sum of the other options (592 MiB if none is set), or DefaultMemory if that is less. The
 	// minimum is 512 KiB.
@@ -133,9 +133,11 @@ type Options struct {
 	// Apply. If it is nil, tombstones from Delete are purged as soon as no older record remains, and those of other
 	// actors are kept forever.
 	Horizon func(token uint64) vclock.Dot
-	// ExpiredBefore returns a time, in Unix milliseconds, such that every reader considers earlier deadlines
-	// expired. Compactions strip such last-writer-wins records without waiting for Horizon: they drop the value and
-	// negate the deadline (see vclock.Expiry). By default, values are not stripped.
+	// ExpiredBefore lets compactions free expired values without waiting for Horizon. It returns a cutoff in Unix
+	// milliseconds. Every reader must consider deadlines before the cutoff expired.
+	//
+	// Compactions strip the value from each last-writer-wins record that expired before the cutoff, and mark the
+	// record by negating its deadline (see vclock.Expiry). By default, values are not stripped.
 	ExpiredBefore func() int64
 	// HeaderBytes returns how many leading bytes to keep when an expired value is stripped. It must not retain its
 	// argument. By default, no bytes are kept.
@@ -144,8 +146,9 @@ type Options struct {
 	// is called only in that state and must not retain its argument. By default, no record is vital.
 	Vital func(r *Record) bool
 	// Isolate enables the quarantine of corrupt files, for trees whose data is replicated elsewhere. A table is
-	// quarantined if it is corrupt or stays unreadable for 10 seconds, and the log from the point of corruption on.
-	// The tree still opens and runs, and reads of the lost data return ErrCorrupt until Healed is called.
+	// quarantined if it is corrupt or stays unreadable for 10 seconds. A corrupt log is quarantined from the point
+	// of corruption on. The tree still opens and runs, and reads of the lost data return ErrCorrupt until Healed is
+	// called.
 	//
 	// Without Isolate, no file is touched. Corruption makes Open or the read fail with ErrCorrupt, and a compaction
 	// that hits it makes the tree read-only.
@@ -169,14 +172,16 @@ type Options struct {
 	// at least an hour between passes. An interrupted pass resumes after the next Open. The rate also limits Scrub.
 	// By default there is no background scrub, and Scrub runs at full speed.
 	ScrubBytesPerSecond int64
-	// Rest returns the minimum pause for garbage sampling or a rate-limited scrub after it has worked for the given
-	// time. It lets a program pace these tasks together with its own background work. It must not block. By
-	// default, they run a sixteenth of the time while readers or writers are busy. While readers are busy, Rest also
-	// slows down compactions that are faster than the current writes require.
+	// Rest lets a program pace the tree's background work together with its own. Given how long a task has worked,
+	// it returns the minimum pause. It must not block.
+	//
+	// Rest applies to garbage sampling and rate-limited scrubs. By default, these tasks run a sixteenth of the time
+	// while readers or writers are busy. While readers are busy, Rest also slows down compactions, as long as they
+	// keep up with the writes.
 	Rest func(worked time.Duration) time.Duration
 	// Loading reports whether the tree is being filled by Import and is not serving requests yet. All but urgent
-	// compactions are postponed meanwhile. Once loading is done, call HorizonMoved, which wakes the compaction
-	// goroutines. Loading must not block.
+	// compactions are postponed meanwhile. To start them once loading is done, call HorizonMoved, even if the
+	// horizon is unchanged. Loading must not block.
 	Loading func() bool
 	// GroupDone is called after the completion callbacks of a commit group have run. It runs on the committing
 	// goroutine, which may be a writer's, and must not block.
@@ -226,7 +231,7 @@ const (
 	maxSlices            = 4096
 	defaultColdAfter     = 7 * 24 * time.Hour
 	minValidLogBuffer    = 4 << 10
-	maxMemtableBytes     = 512 << 20 // A whole memtable must fit into one WAL group.
+	maxMemtableBytes     = 512 << 20 // also limits the WAL buffer, which must fit into one commit group
 	maxMemtables         = 64
 	maxCacheBytes        = min(1<<40, math.MaxInt/2) // limited by the address space on 32-bit systems
 	maxBitsPerKey        = 64

@@ -18,8 +18,8 @@ import (
 // A lookup holds the state and buffers of one point read. A record found in a table aliases one of the two scratch
 // buffers, so the next table is read into the other.
 type lookup struct {
-	// slot selects which shard of the tree's reader counts this lookup updates. Lookups are pooled per core, so
-	// cores rarely contend for a shard.
+	// The counters that track readers are sharded, and slot is the shard that this lookup uses. Lookups are pooled
+	// per core, so cores rarely contend for a shard.
 	slot         int
 	scratch      [2]table.Scratch
 	copied       []byte // buffer for a value copied from the record cache
@@ -29,9 +29,9 @@ type lookup struct {
 	foundInTable bool
 }
 
-// holdLargeReadSlots sets when the lookup releases the semaphore that limits concurrent reads of large blocks. If
-// keep is true, a slot stays held while the lookup uses the block. Otherwise the slot is released right after the
-// read. Any slots held now are released first.
+// A semaphore limits concurrent reads of large blocks. holdLargeReadSlots releases the lookup's slots in that
+// semaphore, and sets how long later reads hold theirs: while the block is in use if keep is true, and otherwise
+// only during the read.
 func (l *lookup) holdLargeReadSlots(keep bool) {
 	l.releaseLargeReadSlots()
 	l.scratch[0].HoldLargeReadSlot, l.scratch[1].HoldLargeReadSlot = keep, keep
@@ -166,8 +166,8 @@ func (l *lookup) searchTable(t *Tree, v *version, f *tableFile, filterChecked bo
 	return nil
 }
 
-// searchAll searches the memtables, the cache and the tables, and caches a result that came from tables. The ticket
-// must have been taken before v was acquired.
+// searchAll searches the memtables, the cache and the tables, and caches a result that came from tables. The cache
+// uses ticket to detect concurrent writes, so the caller must take it before acquiring v.
 func (l *lookup) searchAll(t *Tree, v *version, ticket cache.FillTicket, token uint64, key []byte) error {
 	l.beginUserRead(t, v, token, key)
 	if l.searchCache(t, v, token, key) {
@@ -519,8 +519,8 @@ func (t *Tree) Prefetch(tokens ...uint64) {
 	l := t.lookups.Get().(*lookup)
 	if v := t.acquireVersion(l.slot); v != nil {
 		mems := v.mems[:1]
-		// If the active memtable has had reads, also prefetch what a read touches: the bitmap that tracks reads,
-		// and the immutable memtables.
+		// The active memtable has a readBits bitmap only if it has served a read. In that case expect more reads,
+		// which also need that bitmap and the immutable memtables.
 		if read := v.mems[0].readBits.Load(); read != nil {
 			for _, token := range tokens {
 				prefetch.ForRead(read.Word(v.mems[0].readBitIndex(token)))

@@ -15,15 +15,15 @@ import (
 //	Key      []byte     // at most MaxKeyBytes
 //	Min, Max vclock.Dot // lowest and highest dot inside; equal in plain records
 //	Kind     Kind       // Value, Tombstone or Causal
-//	Exact    bool       // requests that Newer be set only if a write to this key supersedes
-//	                    // the record, even if that requires a table read; not stored
+//	Exact    bool       // asks for a precise Newer, which is set only if a write to this key
+//	                    // supersedes the record; may cost a table read; not stored
 //	Owed     bool       // Options.Horizon cannot advance without this record, so a nearly
 //	                    // full volume still accepts it, up to a limit; not stored
 //	Deadline int64      // when it expires, in Unix milliseconds; 0 is never;
 //	                    // negated once Options.ExpiredBefore had the value stripped
 //	Value    []byte     // at most MaxValueBytes; empty for a tombstone
-//	Newer    vclock.Dot // set by Apply and Submit where the tree may hold a dot
-//	                    // above Max for this key; zero otherwise, and not stored
+//	Newer    vclock.Dot // a result of Apply and Submit: nonzero if the tree may already
+//	                    // hold a write to this key that is newer than Max; not stored
 type Record = base.Record
 
 // Kind is the type of a record: Value, Tombstone or Causal.
@@ -93,10 +93,11 @@ func (t *Tree) mergeRecords(a, b Record) Record {
 		if len(r.Value) <= MaxValueBytes {
 			return r
 		}
-		err = ErrValueTooLarge // A table could not store the merged value.
+		err = ErrValueTooLarge // The result of the merge is too large to store in a table.
 	}
-	// Both records were validated on arrival, so the merge can only have exceeded a size limit. Keep the newer
-	// record. That is deterministic, and keeps oversized input from stopping the tree.
+	// The merge exceeded a size limit. No other failure is possible, since a and b were validated on arrival. Keep
+	// whichever of them has the latest write. That is deterministic, and keeps oversized input from stopping the
+	// tree.
 	t.stats.joinLimits.Add(1)
 	t.o.Logger.Error("lsm: two versions are too large to be joined", "token", a.Token, "error", err)
 	if c := a.Max.Compare(b.Max); c > 0 || (c == 0 && bytes.Compare(x, y) > 0) {

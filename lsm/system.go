@@ -12,8 +12,8 @@ func systemNow() time.Time { return time.Now() }
 // since returns the monotonic time elapsed since at.
 func since(at time.Time) time.Duration { return time.Since(at) }
 
-// maxOffset is how far in the future a stored timestamp may be for Put to still overwrite it. It is effectively
-// unlimited, since a standalone tree cannot tell whether its own clock is right.
+// Put can overwrite a record whose timestamp is up to maxOffset in the future. That is effectively no limit, since
+// a standalone tree cannot tell whether its own clock is right.
 const maxOffset = 100 * 365 * 24 * time.Hour
 
 // stoppedTimer returns a stopped timer that runs f after it is Reset. Unlike a timer with a distant deadline, it

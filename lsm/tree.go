@@ -27,9 +27,12 @@ type Tree struct {
 	//   - A shard allocates from its memtable's arena, and the arena from the pool.
 	//   - discardMu is taken before mu and cacheSizer, and cacheSizer before metadata and cache.
 	//
-	// No mutex is held across I/O, channel operations or callbacks, with two exceptions. discardMu is held while
-	// tables are closed and removed, and a shard calls Options.Join and Dots, which must not block. Picking a
-	// compaction under mu only computes.
+	// No mutex is held across I/O, channel operations or callbacks, with two exceptions:
+	//
+	//   - discardMu is held while tables are closed and removed.
+	//   - A memtable shard is locked while it calls Options.Join and Dots, which must not block.
+	//
+	// The compaction picker runs under mu, but never blocks.
 	//
 	// Locks that may be held across I/O, such as editLock, are channels of capacity 1.
 
@@ -61,7 +64,7 @@ type Tree struct {
 	// The next five fields are owned by the goroutine that is committing: logLoop, or a writer that commits its own
 	// batch. Other goroutines may use log only to prepare, release or remove spare segments.
 	log            *wal.Writer
-	recoveredTail  []byte // recovered records that a full volume kept Open from copying to a new WAL segment
+	recoveredTail  []byte // last records of the old WAL, if Open had no space to copy them to a new segment
 	sync           syncTimer
 	severalWriters bool      // the last commit group had more than one batch
 	lastFlush      lastFlush // the flush that Close waits for; read after logLoop has exited
@@ -70,8 +73,8 @@ type Tree struct {
 	editLock chan struct{} // capacity 1: serializes manifest edits
 
 	flushEnded        chan struct{} // capacity 1: wakes logLoop when a flush finishes or fails
-	flushSignal       chan struct{} // capacity 1: wakes flushLoop
-	prepareSignal     chan struct{} // capacity 1: wakes prepareLoop
+	flushSignal       chan struct{} // capacity 1: tells flushLoop that a memtable may be ready to flush
+	prepareSignal     chan struct{} // capacity 1: asks prepareLoop to preallocate WAL and flush space
 	compactSignal     chan struct{} // capacity 1: wakes a compactLoop
 	maintenanceSignal chan struct{} // capacity 1: wakes maintenanceLoop
 	discardMu         sync.Mutex    // serializes discardUnusedTables
@@ -83,18 +86,19 @@ type Tree struct {
 	sampler           samplerState
 	space             spaceState
 	leftovers         leftoverFiles
-	// horizonMoves counts the calls of HorizonMoved.
+	// horizonMoves counts the calls of HorizonMoved. A change tells the garbage sampler that more tombstones may be
+	// purgeable.
 	horizonMoves     atomic.Uint64
 	openedAt         time.Time
 	versionsReleased chan struct{} // closed during Close, once no version or table is referenced
 	failed           chan struct{} // closed when the tree becomes read-only
 	stopping         chan struct{} // closed to stop the background goroutines
 	stopped          atomic.Bool   // set just before stopping is closed, for cheap polling
-	closing          atomic.Bool   // Close has begun, and has closed the queue
-	isolated         atomic.Bool   // set by Isolate to enable quarantine
+	closing          atomic.Bool   // Close has begun, and the WAL buffer accepts no more writes
+	isolated         atomic.Bool   // corrupt files are quarantined; set by Isolate
 	closeStarted     chan struct{}
-	// flushBlocked is set while a lack of space holds up flushes. What ran out of space may be the flush itself, a
-	// compaction that it waits for, or the reservation for the next flush.
+	// flushBlocked is set while flushes are stalled by a lack of disk space. This includes waiting for a compaction
+	// that has no space, and failing to reserve space for the next flush.
 	flushBlocked atomic.Bool
 	reserve      flushReserve
 	logBlocked   atomic.Bool           // an asynchronous WAL is waiting for disk space
@@ -111,7 +115,7 @@ type Tree struct {
 		busy              map[*run]bool              // runs that are being compacted or moved
 		bottoms           int                        // number of running bottom compactions
 		garbage           []sliceGarbage             // estimated garbage in each keyspace slice
-		expiries          []int64                    // Unix milliseconds at which large amounts of data expire
+		expiries          []int64                    // times when large amounts of data expire, in Unix milliseconds
 		groupGarbage      map[uint64]keyGroupGarbage // keyed by the first token of each key group
 		dueGroups         []keyGroupGarbage          // key groups scheduled for compaction
 		// unusedTables lists the tables that no version references and that are waiting to be discarded.
@@ -140,7 +144,8 @@ func (t *Tree) failure() error {
 	return t.mu.err
 }
 
-// newMemtable creates a memtable sized for the given number of keys. Its WAL starts at segment first.
+// newMemtable creates a memtable sized for the given number of keys. The argument first is the number of its first
+// WAL segment.
 func (t *Tree) newMemtable(first uint64, keys int) *memTable {
 	return &memTable{
 		Table: memtable.New(memtable.Options{
@@ -244,8 +249,8 @@ func (t *Tree) shutDown() error {
 func (t *Tree) recordLogEnd() error {
 	at := t.log.EndPosition()
 	end := base.LogEnd{Segment: at.Segment, Sequence: at.Sequence}
-	// Never record an end of the WAL that lies before its first segment. Recovery would conclude that the segment
-	// never held data, and could overlook lost writes.
+	// Record nothing if the last commit is older than the first live WAL segment, LogFrom. Otherwise recovery would
+	// conclude that this segment never held data, and could overlook lost writes.
 	state := t.manifest.State()
 	if t.failure() != nil || t.log.HasUnsyncedWrites() || state.LogEnd == end || end.Segment < state.LogFrom {
 		return nil
@@ -276,9 +281,9 @@ func (t *Tree) discardUnusedTables() error {
 	return errors.Join(errs...)
 }
 
-// Close flushes the memtable if its WAL size is between shortLogBytes and longLogBytes. Otherwise a program that
-// runs often and writes little would replay the same WAL at each Open. A shorter WAL is not worth new tables, and a
-// longer one would delay Close.
+// Close flushes the memtable, so that a program that runs often and writes little does not replay the same WAL at
+// each Open. It does so only if the memtable's WAL size is between shortLogBytes and longLogBytes. A shorter WAL is
+// not worth new tables, and a longer one would delay Close.
 const (
 	shortLogBytes = 128 << 10
 	longLogBytes  = 32 << 20
@@ -286,11 +291,14 @@ const (
 
 // A lastFlush is the flush that Close waits for.
 type lastFlush struct {
-	flushed, refused <-chan struct{} // nil if Close does not flush
+	// flushed is closed when the flush completes, and refused when it runs out of space. Both are nil if Close does
+	// not flush.
+	flushed, refused <-chan struct{}
 }
 
-// beginFlushOnClose starts a flush for Close, if the WAL size justifies it and the flush need not wait for other work
-// or for space. logLoop calls it after the last commit.
+// beginFlushOnClose starts flushing the active memtable for Close. It does nothing if the memtable's WAL is very
+// short or long, or if the flush would have to wait for other work or for space. logLoop calls it after the last
+// commit.
 func (t *Tree) beginFlushOnClose() {
 	m := t.active.Load()
 	logged := m.logBytes.Load()

@@ -18,8 +18,8 @@ type inode struct {
 	// The following fields are used only for directories.
 	entries      map[string]*inode // entries that readers see; nil for a file
 	undo         []*dirOp          // unsynced operations, oldest first
-	synced       uint64            // number of durable operations: ordinal - len(undo)
-	survivingOps uint64            // number of operations that survive the crash being computed
+	synced       uint64            // number of durable operations; the later ones are in undo
+	survivingOps uint64            // set during a simulated crash: how many operations survive it
 	syncErr      error             // sticky error from a failed SyncDir
 }
 

@@ -23,8 +23,8 @@ type FS struct {
 		files map[string]*fileHistory
 		// nameSeq counts file creations and renames.
 		nameSeq uint64
-		// synced records which entries of each directory are durable. File creations and renames are numbered in
-		// order, and synced holds the last number issued before the directory's latest successful sync began.
+		// synced maps each directory to the value of nameSeq at the start of its last successful sync. File
+		// creations and renames up to that number are durable in the directory.
 		synced map[string]uint64
 	}
 }

@@ -136,7 +136,8 @@ func (g *segmentPool) put(i int) {
 	g.free = append(g.free, i)
 }
 
-// trim returns the segments above the limit to the allocator. At least that many must be free.
+// trim returns free segments to the allocator until the pool is within its limit. The caller must have freed enough
+// segments.
 func (g *segmentPool) trim() {
 	for ; g.held > g.limit; g.held-- {
 		i := g.take()

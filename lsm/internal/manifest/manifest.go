@@ -35,8 +35,8 @@ const (
 // ErrClosed is returned for edits after Close.
 var ErrClosed = errors.New("manifest: closed")
 
-// Manifest is the open manifest of a directory. Only State may be called while
-// another call runs. The caller holds the lock of the directory.
+// Manifest is the open manifest of a directory. Its methods, except State, are not safe for concurrent use. The
+// caller must hold the directory's lock.
 type Manifest struct {
 	fs      vfs.FS
 	dir     string
@@ -245,8 +245,8 @@ func (m *Manifest) RaiseVersion(version uint16) error {
 		}
 		m.builder.RaisedVersion = version
 		if err := m.rewrite(); err != nil {
-			// Undo the change in memory. Either the old file is still in place, or the manifest has failed
-			// permanently.
+			// Restore the old version in memory, to match the old file. If that file was already replaced, the
+			// mismatch is harmless, because the manifest then accepts no more edits.
 			m.builder.RaisedVersion = before
 			return err
 		}
@@ -274,8 +274,9 @@ func (m *Manifest) compact() {
 func (m *Manifest) rewrite() error {
 	b, at := appendSnapshot(nil, base.ManifestMagic, m.at.generation+1, m.builder.snapshot())
 	if m.builder.EndedBeforeFrom {
-		// Record the WAL's end (LogEnd) again, in a separate edit after the WAL's start (LogFrom). Open derives the
-		// EndedBeforeFrom flag from this order of edits, so the snapshot alone would lose the flag.
+		// Preserve the EndedBeforeFrom flag, which tells recovery that the first WAL segment never held data. A
+		// snapshot does not store the flag. Open derives it from a LogEnd edit that follows the LogFrom edit, so
+		// repeat LogEnd here.
 		b, at = appendFrameAndMarker(b, at, appendEdit(nil, nil, Edit{LogEnd: m.builder.LogEnd}))
 	}
 	tmp := path.Join(m.dir, base.ManifestTmpName)

@@ -2,8 +2,8 @@
 //
 //	shard (by the top bits of mix(token)):
 //	    slots   {token, ref} {token, ref} ...    open addressing, at most 60 % full
-//	    chains                                   link the slots of each range of tokens, for scans
-//	    overflow                                 ordered list of what found no slot
+//	    chains                                   linked lists of slots, one per token range, for scans
+//	    overflow                                 sorted list of the keys that found no free slot
 //	    slabs   [record|record|...] [...]        256 KiB
 //
 // A ref is the location of a record in the slabs. A record never changes once its ref is published; a newer record

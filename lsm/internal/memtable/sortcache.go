@@ -9,16 +9,16 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// A View sorts all records in its range, so a paginated scan would sort the whole remainder for every page. Once
-// cursors have wasted about as much work as sorting the whole memtable costs, it is sorted once and the result is
-// cached. Later cursors search the cache and sort only the records written since.
+// The sort cache speeds up paginated scans. Without it, each page would sort all remaining records of the range and
+// use only the first few. Once enough work has been wasted in this way, the whole memtable is sorted and the order
+// is cached. Later scans sort only the records written since.
 
 const (
 	// A cursor that stops early has sorted some records in vain. Once that waste adds up to 1/sortCacheBuildDivisor
 	// of all records, the memtable caches its sorted order.
 	sortCacheBuildDivisor = 2
-	// The cached sort order is dropped as too stale once the later writes to one shard exceed
-	// 1/sortCacheDropDivisor of its keys. Up to manyItems writes are always tolerated.
+	// The sort cache is dropped as stale once any shard has had too many writes since the cache was built. The
+	// limit is the shard's key count divided by sortCacheDropDivisor, but at least manyItems.
 	sortCacheDropDivisor = 4
 	// skipCost is how many times cheaper it is to skip a record outside a cursor's range than to sort a record.
 	skipCost = 16
@@ -75,7 +75,7 @@ type Cursor struct {
 	fresh                 *View
 	cached                View
 	nextFresh, nextCached int
-	skipped               int // number of recent writes scanned to build fresh
+	skipped               int // number of writes newer than the sort cache that the cursor had to examine
 }
 
 // Cursor is like View, but cheaper for callers that often stop early. The cursor must be closed.
@@ -85,7 +85,7 @@ func (t *Table) Cursor(lo, hi uint64) Cursor {
 	}
 	wasted := t.wastedSortWork.Load()
 	worthCaching := wasted >= manyItems && wasted >= int64(t.Count()/sortCacheBuildDivisor)
-	// Only the cursor that resets the counter builds the cache.
+	// If several callers get here at once, only the one that resets wastedSortWork builds the sort cache.
 	if worthCaching && t.wastedSortWork.CompareAndSwap(wasted, 0) {
 		t.buildSortCache()
 	}

@@ -20,7 +20,7 @@ type TopIndex struct {
 	blocks         int
 	pages          indexPages
 	shared         *SharedReadState               // may be nil
-	readAround     *readAroundTracker             // nil if read-around is disabled
+	readAround     *readAroundTracker             // preloads the file around each block read; nil if disabled
 	lastLargeBlock atomic.Pointer[blockLastToken] // most recent large block that an iterator read
 }
 

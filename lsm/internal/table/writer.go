@@ -234,8 +234,8 @@ func (w *Writer) Finish() (Meta, error) {
 			return Meta{}, w.fail(fmt.Errorf("table: sync %s: %w", w.name, err))
 		}
 	}
-	// XFS speculatively preallocates up to a growing file's size again, and keeps that space while the file is
-	// open. Truncating releases it. A failure does not affect the table.
+	// XFS may allocate up to twice the size of a growing file, and keeps the excess while the file is open.
+	// Truncating releases it. A failure does not affect the table.
 	_ = w.f.Truncate(int64(w.off))
 	w.meta.Bytes = w.off
 	w.meta.Hash = foot.hash

@@ -54,9 +54,9 @@ func (w *Writer) writeGroup(b []byte) error {
 	return err
 }
 
-// zeroLastPage writes a full page of zeros where the next commit group will end. The group may fill only part of
-// that page, which would otherwise make the kernel read the page from disk first. A page that the previous group
-// extends into is left alone.
+// zeroLastPage avoids a disk read when the next commit group ends in the middle of a page. The kernel must read an
+// uncached page before a partial write, so zeroLastPage first writes the whole page as zeros. It does nothing if
+// the page already holds log data.
 func (w *Writer) zeroLastPage(end int64) error {
 	page := roundDownToPage(end - 1)
 	if !w.o.ZeroFillAhead || page < w.off {
