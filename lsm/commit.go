@@ -26,7 +26,7 @@ import (
 type syncTimer struct {
 	timer *time.Timer // nil unless the policy is SyncEvery
 	armed bool
-	due   atomic.Bool // set by the timer
+	due   atomic.Bool // set when the sync interval has elapsed
 }
 
 // logLoop commits groups of batches to the WAL until Close or a failure. It owns t.log and the counters of the
@@ -313,12 +313,12 @@ func (t *Tree) applyDurableEntriesToMemtable(g wal.Group, chosen func(*wal.Entry
 	t.applyEntriesToMemtable(g, chosen)
 }
 
-// applyEntriesToMemtable merges the records of the chosen entries into the active memtable, in order, and sets
-// Record.Newer. It reads keys and values from the WAL buffer, since a caller of Submit may have reused its own
-// buffers.
+// applyEntriesToMemtable merges the records of the chosen entries into the active memtable, in order. If a stored
+// write may supersede a record, it reports that write in the record's Newer field. It reads keys and values from
+// the WAL buffer, since a caller of Submit may have reused its own buffers.
 func (t *Tree) applyEntriesToMemtable(g wal.Group, chosen func(*wal.Entry) bool) {
-	// Skip the entries after the last chosen entry, to avoid decoding them. Asynchronous writers have usually
-	// inserted their records into the memtable already.
+	// Avoid decoding trailing entries that need not be applied. Such entries are common under an asynchronous sync
+	// policy, where writers usually insert their records into the memtable themselves.
 	entries := g.Entries
 	for len(entries) > 0 && !chosen(&entries[len(entries)-1]) {
 		entries = entries[:len(entries)-1]

@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/lsm/internal/manifest"
 )
 
-// maxDropRanges limits the number of ranges in one DropRanges call. The manifest edit takes about 20 bytes per
-// range and run, and must fit into one frame.
+// maxDropRanges limits the number of ranges in one DropRanges call, so that they fit into a single manifest edit. A
+// range takes about 20 bytes for each sorted run that it overlaps.
 const maxDropRanges = 1 << 15
 
 // DropRange atomically removes all records with tokens from lo to hi, inclusive, that
@@ -122,8 +122,8 @@ func (t *Tree) planDrop(set base.Spans) *dropPlan {
 	return d
 }
 
-// dropFromTable plans the removal of spans from table f. The remaining argument lists the ranges that f still has.
-// If spans covers them all, the whole table is removed.
+// dropFromTable plans the removal of spans from table f. If they cover all the token ranges that f still has (given
+// in remaining), the whole table is removed.
 func (d *dropPlan) dropFromTable(f *tableFile, remaining, spans base.Spans) {
 	if len(remaining.Without(spans...)) == 0 {
 		d.removed = append(d.removed, f)
@@ -219,7 +219,8 @@ func (t *Tree) bestTableToTrim(v *version, fits func(bytes, freedBytes int64) bo
 	return j
 }
 
-// trimTable rewrites j.table without its dropped ranges. It purges nothing, so the record cache stays valid.
+// trimTable rewrites j.table without its dropped ranges. It keeps all other records, even tombstones, so the record
+// cache stays valid.
 func (t *Tree) trimTable(j *compactionJob) error {
 	f := j.table
 	began := t.elapsed()

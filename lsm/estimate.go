@@ -43,7 +43,8 @@ const recordOverhead = 24
 // approxRecordSize returns the approximate uncompressed size of a record.
 func approxRecordSize(r *Record) int { return recordOverhead + len(r.Key) + len(r.Value) }
 
-// bytesIn estimates the bytes on disk that runs hold in span, without dropped ranges.
+// bytesIn estimates how many bytes of the given sorted runs lie within span. It counts their size on disk, and
+// excludes dropped ranges.
 func (v *version) bytesIn(runs []*run, span base.Span) uint64 {
 	bytes := 0.0
 	for _, r := range runs {

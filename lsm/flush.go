@@ -54,8 +54,7 @@ func (t *Tree) flushAll(r *rotationRequest) error {
 }
 
 // awaitRunningFlush waits until the memtables that are already frozen have been flushed. Call it before freezing
-// another memtable. A flush stops pausing when a second memtable is queued behind it, which would slow down
-// writers.
+// another memtable. Otherwise the backlog would make the running flush go at full speed and slow down writers.
 func (t *Tree) awaitRunningFlush() error {
 	t.mu.Lock()
 	refused := t.mu.refused
@@ -116,7 +115,8 @@ func (t *Tree) flushLoop() {
 			wake(t.flushEnded)
 			if t.space.refusingPuts.Load() {
 				// The volume is nearly full, so delete the spare WAL segments now to make space for compactions.
-				// The periodic cleanup in samplingLoop may be delayed by a steady stream of deletes.
+				// samplingLoop deletes them too, but a steady stream of deletes can keep it busy looking for
+				// garbage.
 				t.log.RemoveIdleSegments()
 				wake(t.space.samplingSignal)
 			}
@@ -147,8 +147,9 @@ func (t *Tree) replenishFlushReserve(retry *time.Timer) {
 	}
 }
 
-// reportFlushBlocked tells writers and Flush callers that memtables cannot be flushed because of the shortage err.
-// flushLoop clears that state after a successful flush, or once nothing blocks flushes.
+// reportFlushBlocked tells writers and Flush callers that memtables cannot be flushed for lack of a resource, such
+// as disk space. err is the cause. flushLoop clears that state after a successful flush, or once nothing blocks
+// flushes.
 func (t *Tree) reportFlushBlocked(err error) {
 	t.lastShortage.Store(&err)
 	t.flushBlocked.Store(true)
@@ -224,8 +225,10 @@ func (t *Tree) releaseLog(first uint64) {
 }
 
 // commitEdit makes a manifest edit durable, and then installs a new version modified by the change function. It
-// holds t.editLock for both steps, so other holders of the lock see a manifest and a version that agree. After an
-// error the edit did not happen, unless the tree has failed.
+// holds t.editLock for both steps, so other holders of the lock see a manifest and a version that agree.
+//
+// An error normally means that nothing has changed. But if the tree has failed permanently, the edit may have
+// reached the disk.
 func (t *Tree) commitEdit(e manifest.Edit, change func(*version)) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
@@ -545,8 +548,9 @@ func (o *runWriter) dir() string {
 
 func (o *runWriter) name(id uint64) string { return path.Join(o.dir(), base.TableName(id)) }
 
-// endTable starts finishing and syncing the current table in the background. It first waits until earlier tables
-// are synced. On a slow disk, that wait may end after slowSyncThreshold.
+// endTable hands the current table to a goroutine that completes and syncs it. It first waits until the earlier
+// tables are synced. If the previous table is in another keyspace slice and fewer than maxConcurrentSyncs are
+// pending, it waits for at most slowSyncThreshold.
 func (o *runWriter) endTable() error {
 	var slow <-chan time.Time
 	if n := len(o.finishing); n > 0 && n < maxConcurrentSyncs && o.finishing[n-1].Slice != o.current.Slice {

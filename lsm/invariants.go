@@ -66,8 +66,8 @@ func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 	t.ghost.pendingEdit.Store(&e)
 	err := t.manifest.Apply(e)
 	if err == nil {
-		// The edit must be durable, because the caller may now delete the files that it replaced. Only the marker
-		// written after the sync may be unsynced.
+		// The edit must be durable, because the caller may now delete the files that it replaced. After each sync,
+		// the manifest appends a few bytes to record that the sync succeeded. Only those bytes may be unsynced.
 		s := t.ghost.disk.State(path.Join(t.dir, base.ManifestName))
 		invariants.Check(s.AtRisk.Len() <= manifest.SyncMarkerBytes, "table-before-manifest", "an edit counts, but the manifest is %+v", s)
 	}
@@ -79,11 +79,13 @@ func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 
 // checkEditFilesDurable checks that all files named by a manifest edit would survive a power failure.
 //
-// For the first WAL segment, it is not enough that its first group is readable:
+// This includes the segment in which the WAL is to start. That segment must be synced, not merely readable.
+// Otherwise the following could happen:
 //
-//  1. A process begins segment 7, and the sync of its first group fails. The group stays in the system's cache.
+//  1. A process begins segment 7, and fails to sync its first commit group. The group stays in the page cache.
 //  2. The next process reads that group, and begins a memtable with segment 7.
-//  3. A flush names segment 7 as the first. After a power cut it has no group, which counts as corruption.
+//  3. A flush moves the WAL's start to segment 7. After a power cut the segment is empty, which counts as
+//     corruption.
 //
 // TestFailedFirstGroup reproduces this sequence.
 func (t *Tree) checkEditFilesDurable(e manifest.Edit) {

@@ -65,10 +65,10 @@ type Metrics struct {
 	IdleMemoryBytes int64 // memory of freed memtables, pooled for reuse
 	CacheCapacity   int64 // memory that indexes and filters leave for the record cache
 
-	OpenTables     int    // tables that have a descriptor
+	OpenTables     int    // tables with an open file descriptor
 	MetadataBytes  int64  // memory used by indexes and filters
 	OutlineBytes   int64  // the part of MetadataBytes in top-level indexes, which are never evicted
-	LeftOutBytes   int64  // index and filter bytes of opened tables that are not in memory
+	LeftOutBytes   int64  // size of the indexes and filters that are not in memory; counts only opened tables
 	PageReads      uint64 // index pages read from disk because the index was not in memory
 	Opens, Evicted uint64 // table file opens, and evictions of a descriptor, filter or index
 	JoinLimits     uint64 // record merges that dropped a version because of a size limit
@@ -272,9 +272,9 @@ func (v *version) liveKeyDelta() (keys int64) {
 	return keys
 }
 
-// correctKeyCount records by how much the memtables overcount new keys, according to a sample. A memtable cannot
-// tell whether a key already exists in a table, so it miscounts overwrites and deletes of absent keys.
-// EstimatedKeys applies the correction until the oldest memtable is flushed.
+// correctKeyCount stores the difference between the memtables' own count of new keys and an estimate from a sample.
+// EstimatedKeys subtracts that difference until the oldest memtable is flushed. A memtable's count can be wrong
+// because it cannot tell whether a key already exists in a table.
 func (v *version) correctKeyCount(countedKeys int64, sampledKeys float64) {
 	v.mems[len(v.mems)-1].keyOvercount.Store(countedKeys - int64(math.Round(sampledKeys)))
 }

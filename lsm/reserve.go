@@ -22,7 +22,7 @@ type flushReserve struct {
 	lock     chan struct{}
 	file     vfs.File     // nil while there is no reserve
 	released atomic.Bool  // the reserve is missing because the volume is full
-	covers   atomic.Int64 // the largest memtable size that the reserve suffices to flush
+	covers   atomic.Int64 // size of the largest memtable that can be flushed into the reserved space
 }
 
 // minReserveCoverage is the memtable size for which an empty tree reserves disk space.
@@ -43,8 +43,8 @@ func (t *Tree) largestMemtableSize() (n int64) {
 	return n
 }
 
-// minReserveCapacity returns the memtable size for whose flush disk space must be reserved. That is the current
-// size, plus the bytes that asynchronous writers can add before the next commit.
+// minReserveCapacity returns the smallest memtable size to plan for when reserving disk space for a flush. That is
+// the current size, plus the bytes that asynchronous writers can add before the next commit.
 func (t *Tree) minReserveCapacity(memtableBytes int64) int64 {
 	if t.o.Sync.async {
 		return max(memtableBytes, min(memtableBytes+t.space.maxBuffered.Load(), t.o.MemtableBytes))
@@ -52,7 +52,8 @@ func (t *Tree) minReserveCapacity(memtableBytes int64) int64 {
 	return memtableBytes
 }
 
-// preferredReserveCapacity is like minReserveCapacity, but allows for the memtable to double in size.
+// preferredReserveCapacity returns the memtable size to plan for when reserving disk space for a flush in advance.
+// It allows for the memtable to double in size, up to Options.MemtableBytes.
 func (t *Tree) preferredReserveCapacity(memtableBytes int64) int64 {
 	return t.minReserveCapacity(max(memtableBytes, min(max(2*memtableBytes, minReserveCoverage), t.o.MemtableBytes)))
 }
@@ -153,9 +154,10 @@ func (t *Tree) prepareSegment() error {
 	return t.log.PrepareNextSegment()
 }
 
-// beginSegment starts a new WAL segment. It skips preallocation after a full volume has forced the release of the
-// space reserved for flushes, because a preallocated segment would take most of that space. It does not take
-// t.reserve.lock, so that commits never wait for I/O on the reserve file.
+// beginSegment starts a new WAL segment. If the space reserved for flushes has been released on a full volume, the
+// segment is not preallocated, because it would take most of that space.
+//
+// beginSegment does not take t.reserve.lock, so that commits never wait for I/O on the reserve file.
 func (t *Tree) beginSegment(group []byte) error {
 	if t.reserve.released.Load() {
 		return t.log.RotateWithoutPrealloc(group)
@@ -163,8 +165,9 @@ func (t *Tree) beginSegment(group []byte) error {
 	return t.log.Rotate(group)
 }
 
-// beginSegment starts a new WAL segment during recovery. It skips preallocation if the previous process reserved
-// too little disk space to flush the replayed memtables. That flush may need the free space.
+// beginSegment starts a new WAL segment during recovery. The replayed memtables still have to be flushed. If too
+// little disk space is reserved for that, the segment is not preallocated, which leaves the free space to the
+// flush.
 func (r *recovery) beginSegment(group []byte) error {
 	var replayed int64
 	for _, m := range r.mems {
@@ -190,8 +193,8 @@ func (t *Tree) releaseFlushReserve() bool {
 	return t.releaseFlushReserveLocked()
 }
 
-// withReservedSpace releases the flush reserve and the compaction headroom, and then calls write. It holds the
-// reserve's lock throughout, so that flushLoop cannot take the space back.
+// withReservedSpace lets write use the disk space that is reserved for flushes and compactions. It releases that
+// space and then calls write. It holds t.reserve.lock throughout, so that flushLoop cannot take the space back.
 func (t *Tree) withReservedSpace(write func() error) error {
 	t.reserve.lock <- struct{}{}
 	defer func() { <-t.reserve.lock }()

@@ -22,18 +22,21 @@ import (
 const (
 	// fullReadRecords is the record count up to which Tree.Sample reads the whole tree, however long that takes.
 	fullReadRecords = 300_000
-	// When Tree.Sample decides whether to read the whole tree, every fullReadBytes of data count as one extra
-	// record.
+	// fullReadBytes keeps a tree with few but large records from being read in full. Each fullReadBytes of data
+	// counts as one more record toward the limit fullReadRecords.
 	fullReadBytes = 128
 
 	// seekWork is the fixed cost of fetching a block, in units of sampling work. Visiting one record costs one
 	// unit.
 	seekWork = 8
-	// bytesPerWork is the number of key and value bytes whose reading costs as much as visiting one record.
+	// bytesPerWork converts bytes to sampling work. Reading this many bytes of keys and values costs as much as
+	// visiting one record.
 	bytesPerWork = 2 << 10
-	// minSampleWork is the work that a sample should reach, even if that takes up to twice Sample.Time. It is
-	// enough to read about 20,000 blocks. A set of keys that makes up 5% of the data is then estimated with a
-	// standard error of 3%, even if those keys are concentrated in blocks of their own.
+	// minSampleWork is the least work that sampling should do, where visiting one record is one unit. Sampling may
+	// take up to twice Sample.Time to reach it.
+	//
+	// This is enough to read about 20,000 blocks. A set of keys that makes up 5% of the data is then estimated with
+	// a standard error of 3%, even if those keys are concentrated in blocks of their own.
 	minSampleWork = 400_000
 	maxSampleWork = 1_200_000
 	// minSampleBlocks is the number of blocks that a sample should read. Sampling continues for up to
@@ -44,8 +47,8 @@ const (
 	fullBlockBytes = 4 << 10
 	// The sampler reads table indexes in sections. sectionBlocks is the usual number of blocks in a section.
 	sectionBlocks = 256
-	// minSections is the least number of index sections that a sample of a large tree reads, unless the disk is too
-	// slow.
+	// The sampler reads table indexes in sections, and may skip some to save time. It skips none until it has read
+	// minSections of them, unless the disk is too slow.
 	minSections = 2048
 	// maxSections roughly limits the number of sections into which the table indexes are divided. A tree that would
 	// exceed the limit gets larger sections.
@@ -54,7 +57,7 @@ const (
 	maxStratumBlocks = 1 << 16
 )
 
-// A Sample describes what Tree.Sample reads, and receives the records.
+// A Sample holds the options and callbacks for a call of Tree.Sample.
 type Sample struct {
 	// Ranges yields the inclusive token ranges to sample.
 	Ranges iter.Seq2[uint64, uint64]
@@ -148,7 +151,9 @@ func (s *sampler) checkStopped() error {
 // readAll visits all records in s.spans. One pass over a small tree is cheaper than a seek for each of many spans.
 func (s *sampler) readAll() (err error) {
 	skipNone := func(*tableFile) bool { return false }
-	const salvage = true // Sample has checked the requested ranges, so ignore damage in the gaps between them.
+	// Ignore lost data during the scan. Tree.Sample has verified that the requested ranges are undamaged, so any
+	// known damage lies in the gaps between them.
+	const salvage = true
 	s.tree.scanVersion(s.version, s.spans[0].Lo, s.spans[len(s.spans)-1].Hi, salvage, skipNone, func(r *Record, scanErr error) bool {
 		err = cmp.Or(scanErr, s.checkStopped())
 		if err == nil && s.spans.Contains(r.Token) {
@@ -181,7 +186,8 @@ type stratum struct {
 	// blocks lists every n-th block of the stratum, where n is 1<<strideShift.
 	blocks      []blockID
 	strideShift int
-	// blockBytes estimates the uncompressed size of one of the stratum's blocks, based on the table indexes alone.
+	// blockBytes is the uncompressed size of a typical block in this set, as estimated from the table indexes
+	// alone.
 	blockBytes float64
 }
 
@@ -335,9 +341,9 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 			return 0, err
 		}
 		read++
-		// Give the stratum more of the budget if its blocks turn out to be larger than estimated. Only reading
-		// reveals their true size, so a third of the budget is divided equally among the strata, whatever the
-		// estimates.
+		// Recompute this stratum's share of the budget, since its blocks may have turned out larger than estimated.
+		// Two thirds of the budget are divided by weight. The rest is divided equally, so that an underestimated
+		// stratum still gets enough reads to reveal its true block size.
 		squaredBytes += float64(bytes) * float64(bytes)
 		importance := x.budgetWeight(max(x.blockBytes, math.Sqrt(squaredBytes/float64(read))))
 		share := (2*importance/(importance+laterImportance) + 1/float64(1+len(later))) / 3
@@ -349,9 +355,9 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 	return read, nil
 }
 
-// remainingWorkBudget returns how much more work the sample may do, where visiting one record is one unit. It converts the
-// remaining time to work at the average speed so far. Time lost in a pause of the process thus reduces the budget
-// of all remaining strata, not only the current stratum.
+// remainingWorkBudget returns how much more work the sampler may do, where visiting one record is one unit. It
+// converts the remaining time to work at the average speed so far. If the process stalls, all remaining strata
+// (sets of similar blocks) therefore share the lost time.
 func (s *sampler) remainingWorkBudget() float64 {
 	now := work.Now()
 	elapsed := now.Sub(s.began)

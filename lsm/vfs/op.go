@@ -105,9 +105,11 @@ type MisdirectedError struct{ Off int64 }
 
 func (e *MisdirectedError) Error() string { return fmt.Sprintf("vfs: write misdirected to %d", e.Off) }
 
-// SyncError, when returned by a hook, makes a sync fail with Err. An underlying Mem loses the unsynced data in the
-// way that Pages selects, and a failed SyncDir keeps failing permanently. On other file systems, or with any other
-// error, the sync is skipped and nothing is lost.
+// SyncError, when returned by a hook, makes a sync fail with Err. If the underlying file system is a Mem, the
+// failure has lasting effects. Later syncs do not save the file's unsynced data, and Pages selects whether reads
+// still see that data. A failed SyncDir keeps failing permanently.
+//
+// On other file systems, or if the hook returns an ordinary error, the sync is skipped and nothing is lost.
 type SyncError struct {
 	Pages Pages
 	Err   error

@@ -144,7 +144,8 @@ func Checksum(file uint64, off int64, content []byte) uint32 {
 	return ExtendChecksum(^sum, content)
 }
 
-// extendCRCWithUint64 updates the inverted CRC state sum with the little-endian bytes of v.
+// extendCRCWithUint64 extends a checksum with the 8 little-endian bytes of v. Both sum and the result are the
+// bitwise complement of a finished CRC.
 func extendCRCWithUint64(sum uint32, v uint64) uint32 {
 	for range 8 {
 		sum = castagnoli[byte(sum)^byte(v)] ^ sum>>8

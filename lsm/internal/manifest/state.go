@@ -20,7 +20,7 @@ type Table struct {
 	table.Meta
 	Slice uint32 // index of the keyspace slice, below Params.Slices
 	Level uint8  // 0 holds flushed tables
-	Run   uint64 // tables of one slice, level and run do not overlap
+	Run   uint64 // ID of the sorted run within the slice and level; a run's tables do not overlap
 	Cold  bool   // set if the file is in the cold storage directory
 }
 
@@ -48,7 +48,7 @@ const MaxSlices = 1 << 16
 // State is the result of applying all edits in a manifest. It is shared and must not be modified.
 type State struct {
 	Params
-	// RaisedVersion is the format version set by RaiseVersion, or 0.
+	// RaisedVersion is the format version to which the directory has been upgraded, or 0 if it never was.
 	RaisedVersion uint16
 	// NextFile is greater than the file number of every table.
 	NextFile uint64
@@ -57,9 +57,9 @@ type State struct {
 	LogFrom uint64
 	// LogEnd is where the WAL ended at the last Close. Recovery ignores it if its segment is older than LogFrom.
 	LogEnd base.LogEnd
-	// EndedBeforeFrom is set if, at the last Close, the WAL's last commit was in a segment older than LogFrom.
-	// Recovery takes this as evidence that segment LogFrom was always empty, and has lost no data. The flag is
-	// derived from the order of the edits.
+	// EndedBeforeFrom is set if the last Close found that nothing had been committed to the WAL's first segment
+	// (LogFrom) or a later one. If recovery finds that segment empty, this is evidence that no data was lost. The
+	// flag is not stored, but computed while the edits are applied.
 	EndedBeforeFrom bool
 	// Tables are ordered by slice, level, run (newest first) and first token.
 	Tables []Table
@@ -77,9 +77,9 @@ type Edit struct {
 	ClearDamage []FileSpan    // ranges to remove from State.Damaged, if present
 	Damage      []DamagedSpan // ranges to add to State.Damaged, applied after ClearDamage
 	Drop        []FileSpan    // ranges to delete from tables that are live after the edit
-	NextFile    uint64        // ignored if 0 or below the current value
-	LogFrom     uint64        // ignored if 0 or below the current value
-	LogEnd      base.LogEnd   // ignored if its segment is 0 or below the current one
+	NextFile    uint64        // new State.NextFile; ignored if 0 or below the current value
+	LogFrom     uint64        // new first segment of the WAL; ignored if 0 or below the current value
+	LogEnd      base.LogEnd   // end of the WAL at Close; ignored if its segment is 0 or below that of State.LogEnd
 }
 
 // ColdByFile returns a new map from each live table's file number to whether it is in cold storage.
@@ -95,7 +95,7 @@ func (s *State) ColdByFile() map[uint64]bool {
 type stateBuilder struct {
 	State
 	live    map[uint64]Table
-	lost    map[uint64]fileLoss // becomes State.Damaged in a snapshot
+	lost    map[uint64]fileLoss // lost token ranges by file number; the source of State.Damaged
 	dropped map[uint64]base.Spans
 }
 

@@ -30,7 +30,7 @@ const (
 // reference, so that a lock-free reader never sees an occupied slot without its token.
 type slot struct {
 	token atomic.Uint64
-	word  atomic.Uint64 // next << refBits | ref
+	word  atomic.Uint64 // link to the next slot in the high bits, record location in the low refBits bits
 }
 
 // A slotLink points to the next hash slot in a linked list. It is the slot's index plus 1, or 0 at the end of the
@@ -71,8 +71,8 @@ type shard struct {
 		used         int        // number of occupied slots
 		slabFree     int        // bytes free in the last slab
 		count        int        // number of keys
-		systemKeys   int        // number of keys with system tokens
-		liveKeyDelta int        // this shard's part of Table.LiveKeyDelta
+		systemKeys   int        // number of keys that hold the node's own state rather than user data
+		liveKeyDelta int        // estimated number of user keys created, minus those deleted
 		maxDot       vclock.Dot // highest dot ever applied
 	}
 	slabBytes int

@@ -90,7 +90,7 @@ func (v *View) reserve(n int) {
 	}
 }
 
-// collectLocked adds the records of one shard.
+// collectLocked adds one shard's records with tokens in [lo, hi] to the view.
 func (v *View) collectLocked(shard int, lo, hi uint64) {
 	v.t.shards[shard].collectLocked(lo, hi, func(token uint64, p recordRef) {
 		v.items = append(v.items, sortItem{token, uint64(shard)<<shardShift | uint64(p)})

@@ -24,10 +24,15 @@ const (
 	columnBytes = 7  // bytes per record in the slot, size, key length and flags columns
 	tailBytes   = 11 // size of the fields after the columns
 
-	flagToken       = 0x10 // The token is stored instead of derived from the key.
-	actorShift      = 5    // position of the actor code in the flags
-	actorIndex      = 6    // actor code: the body holds a dictionary index
-	actorRaw        = 7    // actor code: the body holds the full actor ID
+	// flagToken is set if a record stores its token, because the token is not the hash of its key.
+	flagToken = 0x10
+	// The flag bits from actorShift up identify a record's actor (writer ID). They hold actorIndex, actorRaw, or a
+	// smaller number that is itself an index into the table's actor dictionary.
+	actorShift = 5
+	// actorIndex means that the record stores its actor as an index into the table's actor dictionary.
+	actorIndex = 6
+	// actorRaw means that the record stores the full ID of its actor.
+	actorRaw        = 7
 	bodyOffsetLimit = 1 << 16
 
 	// maxBlockBytes is the maximum uncompressed size of a block, reached by one record with the largest key and

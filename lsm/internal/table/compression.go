@@ -11,7 +11,7 @@ type Compression uint8
 const (
 	// S2 is the default.
 	S2 Compression = iota
-	// None makes reads cheaper by about 0.3 us and files larger.
+	// None disables compression. Files are larger, but a read is about 0.3 microseconds faster.
 	None
 	// Zstd compresses text-like data better than S2, but adds about a microsecond to reads and makes writing tables
 	// several times slower.
@@ -25,7 +25,8 @@ const (
 	storedZstd = 2
 )
 
-// maxZstdWindow is a power of two above maxBlockBytes, because each block is a single-segment zstd frame.
+// maxZstdWindow is the largest window that the zstd decoder accepts. A block is encoded as a single-segment frame,
+// whose window is as large as its content, so this is a power of two above maxBlockBytes.
 const maxZstdWindow = 128 << 20
 
 // zstdDecoder is shared by all tables. It starts no goroutines and keeps buffers for as many calls as run
@@ -42,7 +43,8 @@ var zstdDecoder = func() *zstd.Decoder {
 }()
 
 func newZstdEncoder() *zstd.Encoder {
-	// A single-segment frame always declares its content size, even if it is small.
+	// decompress needs the uncompressed size in the frame header. WithSingleSegment makes zstd store it even for
+	// small blocks.
 	e, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithSingleSegment(true),
 		zstd.WithWindowSize(largestBlockBytes), zstd.WithLowerEncoderMem(true))
 	if err != nil {
@@ -54,7 +56,9 @@ func newZstdEncoder() *zstd.Encoder {
 // A compressor compresses the blocks of one table. The zero value is ready.
 type compressor struct {
 	memory []byte
-	zstd   *zstd.Encoder // not shared, because its channel must not cross synctest bubbles
+	// zstd is not shared between tables. An encoder contains a channel, and testing/synctest forbids using a
+	// channel outside the test that created it.
+	zstd *zstd.Encoder
 }
 
 // compress returns the compressed block, or content itself if compression saves less than 1/16. The result is valid
@@ -122,7 +126,7 @@ const maxActors = 1 << 16
 type actorDictionary struct {
 	actors []uint64
 	byID   map[uint64]uint64
-	recent [256]uint16 // caches indexes by the actor's low byte, to avoid map lookups
+	recent [256]uint16 // cache in front of byID, indexed by the low byte of the actor ID
 }
 
 // index returns the actor's number, adding the actor if necessary. It returns false if the actor is new and the

@@ -13,14 +13,15 @@ import (
 // An Index maps a token to its block. Tokens are hashes, so interpolation usually comes close. But a node owns only
 // parts of the token space and keys can be adversarial, so interpolation is used only to narrow a binary search.
 //
-// The range of the blocks' first tokens is scaled to 64 bits and divided into len(first) equal buckets. hint[p] is
-// the first block whose first token is in bucket p or later. Partial indexes and indexPages have no hints.
+// For that purpose, the table's token range is divided into equal buckets, as many as there are blocks. hint[p] is
+// the number of blocks that start before bucket p. An Index that covers only part of a table, or that lists index
+// pages instead of blocks, has no buckets.
 type Index struct {
 	first       []uint64 // first token of each block
 	offset      []uint64 // file offset of each block, then the end of the last block
 	hint        []uint32
-	scale       uint      // shift that scales the range of first tokens to 64 bits
-	memory      []byte    // off-heap storage for first, offset and hint
+	scale       uint      // left shift that stretches the table's token range to 64 bits, for interpolation
+	memory      []byte    // off-heap memory that backs the three slices above
 	visitedRuns base.Bits // runs of blocks that IterUnvisitedNearbyBlocks has already returned
 }
 
@@ -43,7 +44,7 @@ func (x *Index) Free() {
 	*x = Index{}
 }
 
-// buildHints computes hint and scale from the blocks' first tokens.
+// buildHints builds the interpolation table that narrows the binary search for a token's block.
 func (x *Index) buildHints() {
 	first := x.first
 	n := len(first)
@@ -62,9 +63,9 @@ func (x *Index) buildHints() {
 	}
 }
 
-// hintBucket divides the range of the blocks' first tokens into equal buckets, and returns the number of token's
-// bucket. A higher token never gets a lower bucket. The token must not lie before the first block. Tokens beyond
-// the start of the last block share that block's bucket.
+// hintBucket returns the interpolation bucket that contains token. The buckets evenly divide the tokens between the
+// start of the first block and the start of the last, in ascending order. Higher tokens are treated like the start
+// of the last block. Lower tokens are not allowed.
 func (x *Index) hintBucket(token uint64) int {
 	n := len(x.first)
 	token = min(token, x.first[n-1])
@@ -152,8 +153,8 @@ func decodeEntry(b []byte) (delta, length uint64, n int) {
 	return delta, length, k + l
 }
 
-// decodeIndex decodes an index section. The blocks must exactly fill the file from its header to end. The caller
-// must free the index.
+// decodeIndex decodes a table's index. The blocks that it lists must start right after the file header and stop
+// exactly at the offset given by end. The caller must free the index.
 func decodeIndex(b []byte, end uint64) (Index, bool) {
 	n, b, ok := decodeBlockCount(b)
 	if !ok {

@@ -174,7 +174,7 @@ func (it *Iter) Err() error { return it.err }
 func (it *Iter) Close() error {
 	if s := it.scratch; s != nil && max(cap(s.stored), cap(s.content)) <= largestReadBytes {
 		if offheap.TrapsUseAfterFree {
-			// Clear the buffers to expose callers that retain a record.
+			// Zero the buffers, so that tests fail if a caller still uses a record after Close.
 			clear(s.stored)
 			clear(s.content)
 		}

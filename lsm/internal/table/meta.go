@@ -21,8 +21,8 @@ type Meta struct {
 
 	// MinToken and MaxToken are the tokens of the first and last records. Both are 0 in an empty table.
 	MinToken, MaxToken uint64
-	// MinDot is the lowest Min and MaxDot the highest Max of any record, so
-	// they cover all siblings.
+	// MinDot and MaxDot are the lowest and highest dots (write IDs) in the table, including the dots of all
+	// siblings.
 	MinDot, MaxDot vclock.Dot
 	// MaxDeadline is the latest deadline, Unix milliseconds; 0 when Expiring is 0.
 	MaxDeadline int64
@@ -61,8 +61,8 @@ func (m *Meta) add(r *base.Record) {
 	}
 }
 
-// AppendMeta appends the fixed-size form of m: its fields in order, 8 bytes
-// each, little-endian, a dot as stamp, actor.
+// AppendMeta appends the fixed-size encoding of m to dst. The fields are written in order, as 8-byte little-endian
+// integers. A dot takes two integers: its timestamp and its actor.
 func AppendMeta(dst []byte, m Meta) []byte {
 	for _, v := range [...]uint64{m.ID, m.Bytes, m.Count, m.Tombstones, m.Expiring, m.RawBytes, m.MinToken, m.MaxToken} {
 		dst = binary.LittleEndian.AppendUint64(dst, v)

@@ -46,7 +46,8 @@ type BlockInfo struct {
 // BlockCount returns the number of the table's blocks.
 func (o *TopIndex) BlockCount() int { return o.blocks }
 
-// indexOfBlocks returns an index that includes the blocks lo through hi, and the number of its first block.
+// indexOfBlocks returns an Index that covers at least the blocks lo through hi. It may cover only part of the
+// table, so its entry i describes block first+i.
 func (r *Reader) indexOfBlocks(lo, hi int, s *Scratch) (x *Index, first int, err error) {
 	if r.index != nil {
 		return r.index, 0, nil

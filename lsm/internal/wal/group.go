@@ -64,7 +64,7 @@ const GroupHeaderBytes = 40
 type groupHeader struct {
 	length uint32
 	salt   uint64 // must match the segment's salt
-	// sequence numbers the commit groups of the whole log from 1, without gaps.
+	// sequence is the commit group's number. The numbers start at 1 and continue across segments without gaps.
 	sequence uint64
 	// previous is the offset at which the preceding commit group ends. For a segment's first group, that offset is
 	// in an earlier segment.

@@ -42,8 +42,8 @@ type ExpectedBounds struct {
 	Closed base.LogEnd
 	// NewestTable is the highest file number of a table.
 	NewestTable uint64
-	// ClosedBeforeFrom is set if, at the last clean shutdown, the last commit was in a segment older than From.
-	// This is evidence that segment From was always empty, and has lost no data.
+	// ClosedBeforeFrom is set if, at the last clean shutdown, nothing had been committed to the log's first segment
+	// (From) or a later one. If Replay finds that segment empty, this is evidence that no data was lost.
 	ClosedBeforeFrom bool
 	// DeclaredEmpty is set if an operator has created a marker file to confirm that the first segment never held
 	// data.
@@ -132,16 +132,17 @@ type replayer struct {
 	last, delivered Position
 	// begun is set once a valid commit group has been found.
 	begun bool
-	// waiting holds the valid commit groups that have not been replayed yet, because nothing proves so far that
-	// they were synced. An earlier recovery may have rewritten or discarded them. If a later segment shows this by
-	// reusing their sequence numbers, they are dropped.
+	// waiting holds the valid commit groups that are not yet known to have been synced. Their replay is deferred,
+	// because an earlier recovery may have rewritten or discarded them. In that case a later segment reuses their
+	// sequence numbers, and they are dropped.
 	waiting  []groupRange
 	rereader rereader
 	// truncationErr is set if the latest segment is shorter than its header says and may have lost commits. It is
 	// cleared if a later segment continues the log without a gap, which proves that nothing was lost.
 	truncationErr error
 	visitFailed   bool
-	// emptyFirst is set while the first segment has no commit group and it is undecided whether it may be skipped.
+	// emptyFirst is set if the log's first segment has no commit group, which may mean that data was lost. It is
+	// cleared once replay accepts a later segment as the start of the log.
 	emptyFirst *emptyFirstSegment
 	// maxSynced is the highest sequence number that any commit group records as durable. Only the invariant checks
 	// use it.
@@ -176,8 +177,8 @@ func (s *segmentFile) readError(err error) error {
 	return fmt.Errorf("lsm: reading %s: %w", s.name, err)
 }
 
-// replaySegment replays one segment. A segment without a valid commit group is treated as unused, unless required
-// is set.
+// replaySegment replays one segment. A segment without a valid commit group is normally ignored as unused. If
+// required is set, such a segment counts as corrupt unless there is evidence that nothing was lost.
 func (r *replayer) replaySegment(fs vfs.FS, dir string, number uint64, required bool) error {
 	s, err := openSegment(fs, dir, number)
 	if err != nil {
@@ -357,8 +358,7 @@ func (r *replayer) endOfGroup(sequence uint64) (Position, error) {
 }
 
 // addGroup queues the valid commit group g, and replays the queued groups that are now known to have been synced.
-// The others must wait, because an earlier recovery may have rewritten or discarded them, which only a later
-// segment can show.
+// The others stay queued, because a later segment may replace them (see replayer.waiting).
 func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 	r.last = Position{Segment: segment, Sequence: g.sequence, End: off + g.bytes()}
 	if n := len(r.waiting); n > 0 && r.waiting[n-1].segment == segment {
@@ -377,7 +377,7 @@ func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 	return r.visitGroupsUpTo(durable)
 }
 
-// visitGroupsUpTo passes the waiting commit groups up to the given sequence number to the visitor.
+// visitGroupsUpTo replays the queued commit groups up to and including the given sequence number.
 func (r *replayer) visitGroupsUpTo(sequence uint64) error {
 	for r.delivered.Sequence < sequence {
 		s := &r.waiting[0]
@@ -491,8 +491,9 @@ func (w *readWindow) hasNonZeroBytes(off int64) (bool, error) {
 	return false, nil
 }
 
-// searchFactor limits the bytes that isRecordedAsSynced checksums to this multiple of the segment size. Reaching the
-// limit is reported as corruption. It can only happen if stored values contain copies of the segment itself.
+// searchFactor limits the work of isRecordedAsSynced, which verifies at most searchFactor times the segment's size.
+// Exceeding the limit is reported as corruption. It can only happen if stored values contain copies of the segment
+// itself.
 const searchFactor = 16
 
 // isRecordedAsSynced searches from off for a valid commit group whose header says that the log was synced up to the

@@ -21,8 +21,8 @@ type groupRange struct {
 	first, last   uint64 // sequence numbers, inclusive
 }
 
-// start returns the end of the commit group that readNextGroup last read from s, which is where the rest of s
-// starts. It is valid only after such a read.
+// start returns the log position at which the unread part of s begins. It is valid only after readNextGroup has
+// read from s.
 func (s *groupRange) start() Position {
 	return Position{Segment: s.segment, Sequence: s.first - 1, End: s.off}
 }

@@ -48,8 +48,8 @@ type WriterOptions struct {
 // A Position is a point in the log, directly after a commit group.
 type Position struct {
 	Segment  uint64 // 0 before the first segment
-	Sequence uint64 // sequence number of the preceding group
-	End      int64  // offset at which the preceding group ends
+	Sequence uint64 // sequence number of the commit group that ends here
+	End      int64  // byte offset within the segment
 }
 
 // A Writer appends commit groups to the log. PrepareNextSegment, ReleaseSegmentsBefore, SegmentCounts and
@@ -69,9 +69,9 @@ type Writer struct {
 	capacity     int64    // length at which the log should move to a larger segment
 	size         int64    // file size before the first group was written
 	writeBackOff int64    // offset up to which writeback has been started
-	filled       int64    // end of the written part of the file, including zero-fill and earlier uses
-	zeroed       bool     // set if zeros were written ahead since the last sync
-	cachedFrom   int64    // offset from which groups may still be in the page cache
+	filled       int64    // offset up to which the file was zero-filled, or was written before it was recycled
+	zeroed       bool     // set if part of the file was zero-filled in advance since the last sync
+	cachedFrom   int64    // offset up to which the segment has been dropped from the page cache
 	synced       uint64   // highest sequence known to be durable
 	err          error
 
@@ -137,12 +137,13 @@ func (w *Writer) EndPosition() Position { return w.at }
 func (w *Writer) HasUnsyncedWrites() bool { return w.synced < w.at.Sequence }
 
 // Rotate syncs the current segment and starts a new one with the commit group b (see Write), which may have no
-// records. On success, the group and the new segment's name are durable. If Rotate fails with a resource shortage
-// (vfs.Lacking) and Err is nil, the current segment remains usable. After PrepareNextSegment, starting the segment
-// costs one small write and a sync.
+// records. On success, the group and the new segment's name are durable. After PrepareNextSegment, starting the
+// segment costs one small write and a sync.
 //
-// Invariant: a segment in use begins with a valid group, so that recovery knows
-// the sequence from there.
+// If Rotate fails with a resource shortage (vfs.Lacking) and w.Err returns nil, the current segment remains usable.
+//
+// Invariant: every segment in use begins with a valid commit group, which tells recovery the segment's first
+// sequence number.
 func (w *Writer) Rotate(b []byte) error { return w.rotate(b, true) }
 
 // RotateWithoutPrealloc is like Rotate, but does not preallocate space if it has to create a segment. Use it when
@@ -325,7 +326,8 @@ func (w *Writer) initSegmentFile(f vfs.File, s *segment, allocate bool) error {
 		switch err := f.Allocate(0, s.capacity); {
 		case err == nil:
 			size = s.capacity
-		case !vfs.Lacking(err): // After a resource shortage, let the file grow on demand.
+		case !vfs.Lacking(err):
+			// Only a resource shortage is tolerated, since the file can then grow on demand. Other errors are returned.
 			return err
 		}
 	}
