@@ -426,7 +426,8 @@ func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err erro
 	}
 	finished := slices.Contains(names, base.CheckpointName) && !slices.Contains(names, base.ManifestName)
 	if !finished && slices.Contains(names, base.LockName) {
-		// A finished checkpoint needs no lock, since it may have any number of readers.
+		// Lock the directory, since a tree may be using it. Finished checkpoints are exempt, so that several
+		// readers can inspect one at once.
 		lock, failed := fsys.Lock(path.Join(dir, base.LockName))
 		if failed != nil {
 			return Report{}, nil, fmt.Errorf("lsm: locking %s: %w", dir, failed)

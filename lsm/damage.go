@@ -20,8 +20,8 @@ const maxQuarantined = 8
 // A Range is an inclusive token range whose data was lost with a quarantined file and has not been recovered yet.
 // Reads in the range return ErrCorrupt, unless they find a last-writer-wins record newer than MaxDot.
 type Range struct {
-	// File is the number of the corrupt table or of the first corrupt WAL segment. It is 0 if the lost records were
-	// acknowledged but never synced.
+	// File is the number of the corrupt table or of the first corrupt WAL segment. It is 0 if the cause is not a
+	// corrupt file, but acknowledged writes that were lost before they were synced. See [Tree.Doubt].
 	File   uint64
 	Lo, Hi uint64
 	// MaxDot is the highest dot (write ID) that may be lost, or the maximum possible dot if that is unknown.
@@ -90,8 +90,8 @@ func (t *Tree) Healed(ranges ...Range) error {
 // Doubt marks the tokens from lo to hi, inclusive, as damaged although no file is corrupt, for example because the
 // directory was rolled back to an older state. It does not call OnDamage. The change is durable on return.
 //
-// Set unsynced if the missing records are writes that were acknowledged but never synced. Range.File is then 0.
-// Otherwise it is a number that no file has.
+// Set unsynced if the missing records are writes that were acknowledged but never synced. Damaged then reports the
+// range with a File of 0. Otherwise the range gets a new, unused file number.
 func (t *Tree) Doubt(lo, hi uint64, unsynced bool) error {
 	if lo > hi {
 		return fmt.Errorf("%w: a range of tokens from %016x to %016x", ErrInvalid, lo, hi)
@@ -282,7 +282,8 @@ func (t *Tree) quarantineCorruptTablesLocked(lost *[]Range) error {
 	return nil
 }
 
-// lostRanges returns the token ranges that losing f damages: its whole range, except for the dropped spans.
+// lostRanges returns the token ranges to mark as damaged if table f is lost. It leaves out the ranges in dropped,
+// where f's records were already obsolete.
 func (f *tableFile) lostRanges(dropped base.Spans) (lost []manifest.DamagedSpan) {
 	for _, span := range f.remainingSpans(dropped) {
 		lost = append(lost, manifest.DamagedSpan{FileSpan: manifest.FileSpan{File: f.ID, Span: span}, MaxDot: f.MaxDot})

@@ -47,7 +47,9 @@ func (t *Tree) Erase(ctx context.Context, o EraseOptions) error {
 	e := &erasure{t: t, ctx: ctx, o: o}
 	e.pacer = work.NewPacer(func(worked time.Duration) time.Duration {
 		if t.compactionPressure() > mildPressure {
-			return 0 // Do not pause. Compactions are behind and may need the runs that Erase holds, which delays writers.
+			// Compactions are behind, and may be waiting for the runs that Erase is rewriting. A pause would hold
+			// them up, and so delay writers.
+			return 0
 		}
 		return t.backgroundPause(worked)
 	})
@@ -68,7 +70,7 @@ func (t *Tree) Erase(ctx context.Context, o EraseOptions) error {
 	}
 	err = e.removeObsoleteFiles(t.cold, 0)
 	if errors.Is(err, fs.ErrNotExist) && !t.hasColdTables() {
-		return nil // The cold directory is created with its first table.
+		return nil // Without cold tables, the cold directory may never have been created.
 	}
 	return err
 }
@@ -138,8 +140,8 @@ func (e *erasure) rewriteSlice(slice int) error {
 	}
 }
 
-// trimSlice rewrites the tables of a keyspace slice that still contain hidden records. For example, a compaction
-// that covers only part of a table marks that part as dropped, but leaves its bytes in the file.
+// trimSlice rewrites the tables of a keyspace slice to remove the bytes of dropped token ranges. For example, a
+// compaction that covers only part of a table marks that part as dropped, but leaves its bytes in the file.
 func (e *erasure) trimSlice(slice int) error {
 	firstNewTable := e.t.nextFile.Load()
 	planLocked := func(v *version) *compactionJob {
@@ -187,8 +189,8 @@ func (e *erasure) runJob(
 	}
 }
 
-// beginJob waits until no run of a keyspace slice is busy, and claims the job that planLocked returns. No automatic
-// compaction starts in the slice while it waits.
+// beginJob waits until no other job uses the runs of a keyspace slice. It then calls planLocked to plan a
+// compaction, and reserves that compaction's inputs. No automatic compaction starts in the slice during the wait.
 func (e *erasure) beginJob(slice int, planLocked func(*version) *compactionJob) (*compactionJob, error) {
 	t := e.t
 	t.mu.Lock()
@@ -212,7 +214,8 @@ func (e *erasure) beginJob(slice int, planLocked func(*version) *compactionJob) 
 	}
 }
 
-// tryBeginJob is like beginJob, but reports that the slice is busy instead of waiting.
+// tryBeginJob plans a compaction of a keyspace slice and reserves its inputs. If other work is in the way, it
+// returns at once with busy set.
 func (e *erasure) tryBeginJob(slice int, planLocked func(*version) *compactionJob) (j *compactionJob, busy bool) {
 	t := e.t
 	v := t.acquireVersion(0)

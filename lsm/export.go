@@ -25,10 +25,12 @@ type Blocks struct {
 // maxExportedRuns limits the number of runs whose blocks Export sends. Each becomes a separate run in the receiving tree.
 const maxExportedRuns = 4
 
-// Export reads a token range for an [Intake], returning as much as possible as compressed blocks. It appends about
-// limit bytes of blocks to want.Encoded, taken from tables with no dot (write ID) above want.Floor. It lowers
-// want.Hi to the end of those blocks or of their keyspace slice. It then calls use with the blocks and with a scan
-// of the range's remaining data.
+// Export reads a token range for transfer to another tree's [Intake]. Its callback gets the data in two parts: as
+// much as possible as compressed blocks, and the rest as a scan of records.
+//
+// Export appends about limit bytes of blocks to want.Encoded. It takes blocks only from tables with no dot (write
+// ID) above want.Floor. One call may cover only the start of the range: got.Hi is then the end of the blocks or of
+// their keyspace slice.
 //
 // The receiver needs both parts: a block may contain a value whose tombstone is in the scan or in another block.
 func (t *Tree) Export(want Blocks, limit int, use func(got Blocks, rest iter.Seq2[Record, error]) error) error {
@@ -46,8 +48,9 @@ func (t *Tree) Export(want Blocks, limit int, use func(got Blocks, rest iter.Seq
 	})
 }
 
-// appendBlocks appends to b the blocks of one table from each of the largest runs, and returns those tables. The
-// first table determines where the token range ends.
+// appendBlocks appends compressed blocks to b, and returns the tables that they came from. It visits the largest
+// sorted runs first, and uses at most one table of each. The first table used determines where b's token range
+// ends.
 func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*tableFile, err error) {
 	if _, damaged := v.firstDamagedRange(b.Lo, b.Hi); damaged || b.Lo > b.Hi {
 		return b, nil, nil
@@ -57,7 +60,7 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 	// whereas the next call can send it more cheaply as whole blocks.
 	b.Hi = min(b.Hi, t.sliceSpan(slice).Hi)
 	runs := slices.SortedStableFunc(slices.Values(v.slices[slice]), func(x, y *run) int { return cmp.Compare(y.bytes, x.bytes) })
-	var all uint64 // total size of the slice
+	var all uint64 // estimated size of the keyspace slice, including its part of the memtables
 	for _, r := range runs {
 		all += r.bytes
 	}
@@ -74,9 +77,9 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		share := int(float64(limit) * float64(r.bytes) / float64(all))
 		switch {
 		case len(sent) > 0:
-			// Allow this table 50% more bytes than its proportional share. The first exported table has fixed the
-			// token range, and later tables are sent as blocks only if their share covers that whole range. Without
-			// the margin, about half of them would fall short.
+			// The first exported table has fixed the token range. A later table is sent as blocks only if all its
+			// blocks in that range fit its byte budget. Raise the budget by 50%, or about half of the tables would
+			// not fit.
 			share += share / 2
 		case len(files) > 1:
 			hi = files[1].MinToken - 1

@@ -27,8 +27,7 @@ const (
 	maxSamplesPerState = 16
 	// minGarbageBytes is the least garbage that justifies a compaction.
 	minGarbageBytes = 64 << 10
-	// Expired data is purged in batches. Tree.Expired asks for the next purge once another 1/expirySteps of all
-	// data has expired.
+	// Expired data is purged in batches, each about 1/expirySteps of all data. See Tree.Expired.
 	expirySteps = 32
 )
 
@@ -44,14 +43,14 @@ type samplerState struct {
 	n int // number of sampling passes so far
 	// slices holds the sorted runs of each keyspace slice as of the last sample, to detect changes to the tables.
 	slices [][]*run
-	// batches is the number of committed batches at the time when sampling last noticed a change in the tree.
+	// batches is an earlier count of committed batches, kept to detect new writes.
 	batches uint64
-	// moves is the number of HorizonMoved calls at the time when sampling last noticed a change in the tree.
+	// moves is an earlier count of HorizonMoved calls, kept to detect that the tombstone GC horizon has advanced.
 	moves          uint64
 	samplesOfState int
 	// resampleAfter is the time, in Unix milliseconds, by which a significant amount of data will have expired.
-	// After that time, each advance of the tombstone GC horizon may make the data purgeable, and triggers a new
-	// estimate of the garbage.
+	// From then on, garbage is sampled again whenever the tombstone GC horizon advances, in case that data has
+	// become purgeable.
 	resampleAfter int64
 	// stripFrom is the time, in Unix milliseconds, at which enough values will have expired to justify a compaction
 	// that drops them.
@@ -100,9 +99,11 @@ func expiryTimesEveryNBytes(all []expiringBytes, stepSize float64) (times []int6
 	return times
 }
 
-// Expired tells the caller how far to advance Options.Horizon so that expired records can be purged. It returns a
-// past time in Unix milliseconds, or 0 if there is no need. The result grows only when a significant amount of
-// further data has expired. It is meant for callers that otherwise advance the horizon only after writes.
+// Expired returns the time to which Options.Horizon should advance so that expired records can be purged. The time
+// is in the past, in Unix milliseconds, or 0 if no advance is needed. It grows only when a significant amount of
+// further data has expired.
+//
+// Use Expired if you otherwise advance the horizon only after writes.
 func (t *Tree) Expired() (ms int64) {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -157,7 +158,7 @@ func (t *Tree) samplingLoop() {
 			t.log.RemoveIdleSegments()
 		}
 		if t.space.usingCompactionSpace.Load() {
-			_ = t.shrinkFlushReserve() // An oversized reserve still works.
+			_ = t.shrinkFlushReserve() // After a failure, more disk space than necessary stays reserved for flushes.
 		}
 		t.removeLeftovers()
 		t.scheduleKeyGroupCompactions()
@@ -226,9 +227,9 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 }
 
 // garbageThreshold returns the fraction of garbage at which an idle or nearly full tree compacts a keyspace slice.
-// The threshold falls as the disk fills up:
-//   - While puts are refused, it is about the fraction of all data that must be freed to accept them again.
-//   - Once the space reserved for compactions is running out too, it is minGarbageShare.
+//
+// The threshold falls as the disk fills up. If the tree refuses puts until it has freed 5% of its data, the
+// threshold is about 5%. It drops to minGarbageShare once the space reserved for compactions is running out too.
 func (t *Tree) garbageThreshold() float64 {
 	if !t.space.refusingPuts.Load() {
 		return compaction.PurgeShare
@@ -292,8 +293,8 @@ func largestRun(runs []*run) *run {
 	return slices.MaxFunc(runs, func(a, b *run) int { return cmp.Compare(a.bytes, b.bytes) })
 }
 
-// toleratedGarbage returns how much garbage a keyspace slice may hold under write load, in bytes and as a fraction
-// of its size. The tree has n slices. The compaction picker uses the same limits, so sampling causes no extra
+// toleratedGarbage returns how much garbage one of the tree's n keyspace slices may hold under write load, in bytes
+// and as a fraction of its size. The limits match the compaction picker's, so that garbage sampling adds no
 // compactions for ordinary overwrites.
 func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 	var all, bottom uint64
@@ -310,8 +311,8 @@ func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 // slice.
 type sampleStats struct {
 	read, written float64
-	expiring      []expiringBytes // surviving records, and when they can be purged
-	strippable    []expiringBytes // surviving values, and when they expire
+	expiring      []expiringBytes // sizes and expiry times of the records that cannot be purged yet
+	strippable    []expiringBytes // bytes that can be freed later by removing expired values from their records
 	// records is the number of records in the sample, and alive is the number of live user keys in it. Unlike the
 	// byte counts, they are not extrapolated.
 	records, alive int
@@ -392,7 +393,9 @@ func (t *Tree) sampleSpanGarbage(v *version, s int, span base.Span, scale float6
 		return tables, tables, nil
 	}
 	all, err = t.simulateCompaction(v, append(views, v.runCursors(s, span.Lo, span.Hi)...), scale, t.isGarbageOlderThanGCHorizon)
-	below := float64(all.stored) // In a garbage-free run, each record is a live key.
+	// Count the keys that are live without the memtables. Garbage-free tables were not sampled separately, but each
+	// of their records is a live key.
+	below := float64(all.stored)
 	if tables.records > 0 {
 		below = float64(tables.alive)
 	}

@@ -15,8 +15,8 @@ import (
 // range is compacted. The cost depends on the size of the group, not on the data around it.
 
 const (
-	// minSkippedBytes is how many bytes of tombstones and expired records a scan must skip before they count
-	// towards a compaction of the scanned range.
+	// A scan reports the tombstones and expired records that it skipped only if they total at least
+	// minSkippedBytes.
 	minSkippedBytes = 16 << 10
 	// A token range is compacted once scans have wasted enough work on its tombstones. Each byte that they skipped
 	// justifies rewriting rewritePerSkippedByte bytes.

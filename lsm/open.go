@@ -135,10 +135,10 @@ func (t *Tree) start() {
 		})
 	}
 	t.staggerFirstMemtable()
-	t.statHeadroomFile() // The previous process may have left a headroom file.
+	t.statHeadroomFile() // The previous process may have left the file that reserves disk space for compactions.
 	if t.o.Sync.async {
-		// Check free space now, because asynchronous writes are acknowledged before logLoop would request the first
-		// check.
+		// Check free space before the first write. Leaving that to logLoop would be too late, because asynchronous
+		// writes are acknowledged before logLoop sees them.
 		t.checkSpaceNow()
 		wake(t.space.checkSignal)
 	}
@@ -200,8 +200,8 @@ func (r *recovery) run() error {
 	coldByFile := state.ColdByFile()
 	made := r.tables
 	if !r.hasCheckpoint {
-		// Count the tables in the cold directory as this tree's, unless a checkpoint is being restored. A
-		// checkpoint has no cold tables, so in that case they were left by an earlier tree with the same identity.
+		// Include the tables in the cold directory. That would be wrong when restoring a checkpoint, which has no
+		// cold tables: any found there were left by an earlier tree with the same identity.
 		made = slices.Concat(r.tables, r.cold)
 	}
 	if state.LogFrom == 0 && slices.ContainsFunc(made, func(n uint64) bool { _, ok := coldByFile[n]; return !ok }) {
@@ -457,8 +457,8 @@ func (r *recovery) skipEmptyFirstSegment(segment uint64, found wal.ReplayResult)
 	if !t.o.volumeFull {
 		return r.spillAndRestartLog()
 	}
-	// The volume is too full to flush, so the empty segment remains the start of the WAL for now. Record the
-	// possible data loss in the manifest, since a later Open would not detect it.
+	// The volume is too full to flush, so the WAL keeps its empty first segment for now. If tokens were marked as
+	// damaged above, save that in the manifest. A later Open would not detect that records may be missing.
 	if t.o.Isolate {
 		if err := r.commitEdit(r.loss); err != nil {
 			return err
@@ -691,7 +691,7 @@ func (q *replayQueue) apply(batch []loggedGroup, worker, workers uint64) {
 	}
 }
 
-// corruptSegment returns the WAL segment that caused the error from flush.
+// corruptSegment returns the WAL segment in which a record could not be decoded. Call it after q.flush has failed.
 func (q *replayQueue) corruptSegment() uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -729,9 +729,10 @@ func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir strin
 // possible, it returns cause, the error from creating the segment.
 //
 // The last records of the old WAL may be unsynced, and must be durable before readers see them. Their segments are
-// therefore rewritten in place. The records are also copied to the next segment, once there is space for it. The
-// rewrite is needed even without such records if a memtable starts with a commit group that may be unsynced (see
-// the invariant at startNewSegment).
+// therefore rewritten in place. The records are also copied to the next segment, once there is space for it.
+//
+// A memtable's first commit group must be durable too, even if it has no records (see startNewSegment). If that
+// group may be unsynced, the segments are rewritten as well.
 func (r *recovery) openWithoutWALSegment(from uint64, found wal.ReplayResult, cause error) error {
 	t := r.t
 	onlyLacksSpace := t.o.volumeFull && errors.Is(cause, ErrNoSpace) && t.log.Err() == nil
@@ -765,9 +766,10 @@ func (r *recovery) openWithoutWALSegment(from uint64, found wal.ReplayResult, ca
 	return nil
 }
 
-// applyRecoveredWALTail inserts the last recovered WAL records into m, after they were copied to m's WAL segment.
-// While a record is in a memtable, compactions keep any tombstone that hides it. Otherwise the tombstone could be
-// purged, and the next Open would replay the copy and bring a deleted key back.
+// applyRecoveredWALTail inserts into m the recovered records that were just copied to m's WAL segment.
+//
+// The next Open may replay these records. If one of their keys is deleted and its tombstone purged, the replay
+// would bring the key back. Having the records in a memtable keeps compactions from purging such tombstones.
 func (t *Tree) applyRecoveredWALTail(m *memTable) {
 	for b := t.recoveredTail; len(b) > 0; {
 		r, n, err := base.DecodeRecord(b)

@@ -10,12 +10,13 @@ import (
 	work "example.com/kvstore/internal/base/run"
 )
 
-// Writers are throttled before they would stall, and compactions are paced so that they
-// do not starve callers. Pressure measures the backlog of flushes and compactions, from
-// 0 (none) to 1 (full):
-//
-//	memtables   from memtablePressureStart to memtablePressureFull of their total capacity
-//	tables      compaction.WritePressure: runs per slice, and bytes above the bottom runs
+// Writers are throttled before they would stall, and compactions are paced so that they do not starve callers.
+// Pressure measures the backlog of flushes and compactions, from 0 (none) to 1 (full). It is the larger of two
+// values:
+//   - Memtable pressure rises as the memtables fill from memtablePressureStart to memtablePressureFull of their
+//     total capacity.
+//   - Compaction pressure rises with the number of sorted runs and the size of the upper levels. See
+//     compaction.WritePressure.
 //
 // Under pressure, writers are limited to the flush rate times a factor that falls as pressure rises. The write rate
 // thus settles at what background work can sustain.
@@ -49,13 +50,13 @@ const (
 	// their backlog in a time between minPaceTime and maxPaceTime.
 	minPaceTime = 500 * time.Millisecond
 	maxPaceTime = 20 * time.Second
-	// minPacedBytes is the smallest backlog used to compute the compaction rate, so that small compactions finish
+	// Compactions are paced as if their backlog were at least minPacedBytes, so that small compactions finish
 	// quickly.
 	minPacedBytes = 64 << 20
 	// maxFlushTime is the longest duration to which a flush is deliberately slowed down.
 	maxFlushTime = 2 * time.Second
-	// Flushes are slowed down to leave CPU time for requests. If a flush may take at least minFlushTimeToPaceSort,
-	// the initial sort of the memtable is slowed down too.
+	// Flushes are slowed down to leave CPU time for requests. The initial sort of the memtable is slowed down too,
+	// but only if the flush's target duration is at least minFlushTimeToPaceSort.
 	minFlushTimeToPaceSort = 200 * time.Millisecond
 
 	// minStaggeredBytes is the smallest memtable size to which Options.Stagger applies.
@@ -180,7 +181,7 @@ func (t *Tree) updateWriteRate() {
 	full := float64(n) / float64(t.o.MemtableBytes*int64(t.o.MaxMemtables))
 	p := max((full-memtablePressureStart)/(memtablePressureFull-memtablePressureStart), t.compactionPressure())
 	t.pacing.writers.rate.Store(allowedWriteRate(p, t.pacing.flushRate.Load()))
-	// Throttle logLoop for the bytes written with Submit, because Submit must not block its callers.
+	// Non-blocking writes, such as Submit, cannot be throttled in their callers. Apply their delay here instead.
 	unpaced := t.pacing.unpaced.Swap(0)
 	if unpaced > 0 {
 		t.throttleWrite(int(unpaced), minPause)
@@ -244,9 +245,10 @@ func (t *Tree) memtableFillTime(projectedFill time.Duration) time.Duration {
 	return max(time.Duration(t.pacing.lastFillTime.Load()), projectedFill)
 }
 
-// isFlushLagging reports whether the flush of m, at the given progress from 0 to 1, is falling behind the writers.
-// A lagging flush stops yielding the CPU, because busy writers would starve it. While writers are throttled, the
-// result is false: a flush that kept the CPU would only slow down compactions.
+// isFlushLagging reports whether the flush of m is falling behind the writers, and must therefore stop yielding the
+// CPU to them. progress is the finished fraction of the flush.
+//
+// It returns false while writers are throttled, because the flush would then only take CPU time from compactions.
 func (t *Tree) isFlushLagging(m *memTable, progress float64) bool {
 	if t.pacing.writers.rate.Load() != 0 {
 		return false
@@ -299,9 +301,10 @@ func (t *Tree) isFlushUrgent(m *memTable) bool {
 	return t.space.refusingPuts.Load() || (!t.hasWriters() && t.projectedMemtableFillTime() == 0)
 }
 
-// hasWriters reports whether there were writes since the last memtable rotation, or heavy writes just before it.
-// The second case covers writers that have only paused, as when rebalancing blocks them briefly before DropRanges.
-// Treating the tree as quiet would start a full-speed flush, which would slow down the writers when they resume.
+// hasWriters reports whether the active memtable has any writes, or writes were heavy a moment ago.
+//
+// Recent writes count because the writers may only have paused. For example, rebalancing blocks them briefly before
+// DropRanges. A full-speed flush would slow them down when they resume.
 func (t *Tree) hasWriters() bool {
 	return t.active.Load().Count() > 0 || t.elapsed() < time.Duration(t.activity.busyUntil.Load())
 }
@@ -338,8 +341,8 @@ func (t *Tree) newSortPacer(m *memTable) *work.Pacer {
 }
 
 const (
-	// A compaction pauses only while it competes with requests. It assumes that writers have stopped once it has
-	// read paceBytes without seeing a write. It also reads this much before its first pause.
+	// Once a compaction has read paceBytes without seeing a write, it assumes that writers have stopped and no
+	// longer pauses for them. A compaction also never pauses during its first paceBytes.
 	paceBytes = 512 << 10
 	// stepBytes is how much a compaction reads between chances to pause, which takes about 100 µs. A request may
 	// wait that long each time it needs a processor.
@@ -347,16 +350,17 @@ const (
 	// maxCatchUp is the most lost time that a rate-limited compaction tries to regain. If the compaction falls
 	// behind its schedule, for example by oversleeping, it skips pauses to catch up.
 	maxCatchUp = time.Millisecond
-	// maxTimeSlice is the longest that a compaction keeps the CPU to make up for time lost in its last yield.
+	// maxTimeSlice is the longest time for which a compaction refuses to yield after it had to wait for the CPU.
 	maxTimeSlice = 2 * time.Millisecond
-	// keepUpFactor is the ratio of compaction read rate to write rate at which compactions usually keep up with
-	// writers. If compactions fall behind anyway, the pacer aims for a higher ratio.
+	// To keep up with writers, compactions must usually read keepUpFactor bytes for each byte written. If they fall
+	// behind anyway, the pacer raises their rate further.
 	keepUpFactor = 8
 	// Writers count as slow if they need at least slowFillTime to fill a memtable. Flushes are then far faster than
 	// the writers, so compactions can afford to pause despite a backlog.
 	slowFillTime = 2 * time.Second
 	// highPressure is the compaction backlog, on a scale from 0 to 1, above which compactions stop pausing even if
-	// writers are slow. It is high because a large tree often has many sorted runs, especially after a bulk load.
+	// writers are slow. A large tree would often exceed a lower threshold, because it has many sorted runs,
+	// especially after a bulk load.
 	highPressure = 0.75
 	// mildPressure is the compaction backlog, on a scale from 0 to 1, above which Erase runs without pauses.
 	mildPressure = 0.25
@@ -369,10 +373,10 @@ type compactionPacer struct {
 	step  int   // bytes between pacing decisions
 	left  int64 // unread input that still counts in the compaction backlog
 	raw   int64 // uncompressed bytes that remain to be read
-	// due is when the compaction would reach its current position at the target rate.
+	// due is when the work done so far was scheduled to finish. A compaction that is early may sleep until then.
 	due             time.Duration
 	logged          uint64 // total WAL bytes at the last pacing decision
-	bytesSinceWrite int    // bytes read since the WAL last grew, up to paceBytes
+	bytesSinceWrite int    // bytes compacted since the last write to the WAL; at paceBytes, writers count as stopped
 	nextYieldAt     time.Duration
 	resumedAt       time.Duration // when the last pacing decision and its pause ended
 	// yieldsToReaders makes the compaction slow down for busy readers too. It is not set for manual or
@@ -391,8 +395,9 @@ func (t *Tree) newCompactionPacer(bytes uint64) *compactionPacer {
 // done removes the compaction's unread bytes from the backlog. It must be called even if the compaction failed.
 func (p *compactionPacer) done() { p.t.pacing.reading.Add(-p.left) }
 
-// yield lets other goroutines run. If getting the CPU back takes time d, further calls do nothing for d/2, up to
-// maxTimeSlice. Otherwise busy writers would starve the compaction, and would later have to be throttled severely.
+// yield lets other goroutines run, unless the compaction has just had to wait for the CPU. After such a wait, the
+// compaction keeps the CPU for half as long as it waited, up to maxTimeSlice. Otherwise busy writers would starve
+// it, and would later have to be throttled severely.
 func (p *compactionPacer) yield() {
 	if began := p.t.elapsed(); began >= p.nextYieldAt {
 		p.t.pacing.yielder.Yield()
@@ -417,8 +422,8 @@ func (p *compactionPacer) paceAfterRead(bytes int) {
 		projectedFill = t.projectedMemtableFillTime()
 	}
 	if projectedFill > 0 {
-		// The backlog is at least what this compaction has yet to read. The shared counter can show less, because
-		// compactions add their compressed input size to it but subtract the uncompressed bytes that they read.
+		// The backlog is at least what this compaction has yet to read. pacing.reading can underestimate that: it
+		// counts compressed input, but is reduced by the uncompressed size of each read.
 		debt = max(debt, p.raw)
 	}
 	rate := float64(max(debt, minPacedBytes)) / t.targetCompactionDuration(projectedFill).Seconds()
@@ -441,10 +446,11 @@ func (p *compactionPacer) paceAfterRead(bytes int) {
 	p.resumedAt = t.elapsed()
 }
 
-// stepDuration returns how long the compaction's current step should take, including its pause. Normally that is
-// the step's size divided by rate, in bytes per second. In a large tree, the backlog can make this rate much higher
-// than the writers require. While readers are busy, Options.Rest may therefore slow the compaction, down to the
-// estimated rate that keeps up with the writers.
+// stepDuration returns how long the work since the last pacing decision should take, including a pause. Normally
+// that is the number of bytes read divided by rate.
+//
+// In a large tree, rate can be much higher than the writers require. While readers are busy, Options.Rest may
+// therefore lengthen the pause, as long as the compaction is still expected to keep up with the writers.
 func (p *compactionPacer) stepDuration(rate float64, projectedFill, worked time.Duration) time.Duration {
 	t := p.t
 	atRate := time.Duration(float64(p.bytes) / rate * float64(time.Second))
@@ -456,9 +462,8 @@ func (p *compactionPacer) stepDuration(rate float64, projectedFill, worked time.
 	return max(atRate, min(worked+t.o.Rest(worked), toKeepUp))
 }
 
-// areCompactionsBehind reports whether compactions must stop pausing, because their backlog may delay writers.
-// Normally that is the case at any pressure above 0. If Options.Rest is set and writes are slow, the threshold is
-// highPressure.
+// areCompactionsBehind reports whether compactions must stop pausing, because their backlog may delay writers. It
+// tolerates a larger backlog if writes are slow and the program paces background work with Options.Rest.
 func (t *Tree) areCompactionsBehind(projectedFill time.Duration) bool {
 	if t.o.Rest != nil && projectedFill >= slowFillTime {
 		return t.compactionPressure() > highPressure
@@ -486,13 +491,13 @@ type readActivity struct {
 		at       time.Duration // start of the current measurement window
 		reads    int64         // total reads at the start of the window
 		logged   uint64        // total WAL bytes at the start of the window
-		fillTime time.Duration // time to fill a memtable at the last window's write rate; 0 unless readers were busy
+		fillTime time.Duration // cached result of projectedMemtableFillTime
 	}
-	reads [readSlots]paddedCounter // reads since Open, sharded by reader slot
+	reads [readSlots]paddedCounter // reads since Open, sharded to avoid contention
 }
 
-// projectedMemtableFillTime returns how long a memtable would take to fill at the current write rate. It returns 0 unless
-// readers are busy.
+// projectedMemtableFillTime returns how long a memtable would take to fill at the current write rate. Background
+// work uses the estimate to slow down for busy readers. If readers are not busy, the result is 0.
 func (t *Tree) projectedMemtableFillTime() time.Duration {
 	r := &t.pacing.readers
 	r.mu.Lock()
@@ -533,8 +538,8 @@ const (
 	idleAfterOpen = time.Second
 	// busyBytes is the write rate, in bytes per second, above which writers count as busy.
 	busyBytes = 256 << 10
-	// maxBusy is how long heavy writes without a flush can keep the tree from counting as idle. The limit is needed
-	// because garbage in memtables is normally found only in the idle state.
+	// maxBusy is the longest that heavy writes to one memtable can keep the tree from counting as idle. Normally
+	// only an idle tree looks for garbage in its memtables, so without a limit that garbage could go unnoticed.
 	maxBusy = 30 * time.Second
 )
 
@@ -542,11 +547,11 @@ const (
 type idleState struct {
 	timer *time.Timer
 	idle  atomic.Bool
-	// busyUntil is the time since Open until which writers count as busy.
+	// Writers count as busy until busyUntil, which is in nanoseconds since Open.
 	busyUntil atomic.Int64
 	// The fields below are owned by logLoop.
 	noted     time.Duration // time of the last noteWriteActivity call
-	busySince time.Duration // when writers first became busy in the active memtable, or 0
+	busySince time.Duration // when heavy writes to the active memtable began, or 0
 }
 
 // noteWriteActivity takes the WAL bytes written since the last call, and postpones the idle state if writers are busy.
@@ -586,9 +591,9 @@ func (t *Tree) restartIdleTimer() {
 type backlogAgeTracker struct {
 	mu struct {
 		sync.Mutex
-		since time.Duration // when the snapshot of the backlog was taken
-		// paidAt ends the current measurement: the age restarts once the input of all compactions begun since Open
-		// reaches this many bytes. It is 0 if no compaction is due.
+		since time.Duration // when the current measurement began
+		// paidAt is the total compaction input, in bytes, that had started or was due when the measurement began.
+		// The measurement ends once that much has started. paidAt is 0 if no compaction is due.
 		paidAt uint64
 	}
 }

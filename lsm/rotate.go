@@ -25,7 +25,8 @@ type rotationRequest struct {
 	ready chan struct{}
 }
 
-// markFlushAwaited records in m that a caller waits for its flush, with the priority of r.
+// markFlushAwaited records that the caller who requested r is waiting for m to be flushed. That makes the flush
+// urgent, unless r has low priority (see isFlushUrgent).
 func (r *rotationRequest) markFlushAwaited(m *memTable) {
 	if r.lowPriority {
 		m.flushWanted.Store(true)
@@ -34,7 +35,7 @@ func (r *rotationRequest) markFlushAwaited(m *memTable) {
 	}
 }
 
-// rotateLog starts a new WAL segment and durably writes group as its first group.
+// rotateLog starts a new WAL segment and durably writes the given commit group at its start.
 func (t *Tree) rotateLog(group []byte) error {
 	i := LogInfo{Segment: t.log.Segment(), Bytes: t.log.Bytes()}
 	if err := t.beginSegment(group); err != nil {
@@ -107,8 +108,8 @@ func (t *Tree) waitAndRotateMemtable(memtableFull bool) error {
 	return err
 }
 
-// waitForFlush blocks while too many memtables wait to be flushed. Writers then
-// wait in turn, or are refused, when the log's buffer is full.
+// waitForFlush blocks while too many memtables wait to be flushed. If the WAL buffer fills up meanwhile, new writes
+// block or are refused.
 func (t *Tree) waitForFlush() error {
 	for {
 		v := t.acquireVersion(0)
@@ -167,7 +168,8 @@ func (t *Tree) rotate(memtableFull bool) error {
 	t.installVersion(func(v *version) { v.mems = slices.Insert(v.mems, 0, m) })
 	t.active.Store(m)
 	if t.o.Sync.async {
-		// The buffered records are in the old memtable, although they will be logged in the new segment.
+		// Count the records in the WAL buffer towards the old memtable's size. They belong to that memtable,
+		// although they will be logged in the new segment.
 		old.logBytes.Add(t.queue.Bytes())
 	}
 	// Mark the flush as awaited before it can start. Otherwise it would start at the slow background pace.
@@ -223,8 +225,8 @@ func (t *Tree) newestImmutable() *memTable {
 	return v.mems[1]
 }
 
-// completeRotationRequests completes all pending rotation requests with err and with m, the memtable whose flush
-// they must wait for.
+// completeRotationRequests answers all pending rotation requests. m is the memtable whose flush their callers must
+// wait for, if any, and err is the rotation's error.
 func (t *Tree) completeRotationRequests(m *memTable, err error) {
 	t.mu.Lock()
 	rotations := t.mu.rotations

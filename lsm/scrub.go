@@ -41,8 +41,8 @@ func (t *Tree) scrub(ctx context.Context, remaining scrubProgress, done func(id 
 	t.releaseVersion(v, 0)
 	var (
 		damage []error
-		// unread is the error of the first skipped table. Only one is kept, since a missing volume would fail every
-		// table.
+		// unread is the first error that kept a table from being checked, such as a failure to open it. Only one is
+		// kept, since a missing volume would fail every table.
 		unread error
 	)
 	for _, id := range ids {

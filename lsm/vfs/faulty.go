@@ -187,8 +187,8 @@ func (f *faultyFile) sync(k Kind, do func() error) error {
 // WriteBack bypasses the hook, because it does not change the file.
 func (f *faultyFile) WriteBack(off, n int64) { f.file.WriteBack(off, n) }
 
-// Uncache forwards the request to drop pages from the page cache, without calling the hook. Ignoring the request
-// would distort measurements on a real disk: Linux would count about 90 kB as written for each WAL commit.
+// Uncache forwards the request to drop pages from the page cache, without calling the hook. Measurements on a real
+// disk depend on it: if the WAL's pages stay cached, Linux counts about 90 kB as written for each commit.
 func (f *faultyFile) Uncache(off, n int64) {
 	if cached, ok := f.file.(interface{ Uncache(off, n int64) }); ok {
 		cached.Uncache(off, n)
@@ -250,7 +250,8 @@ func Nth(i int, match func(Kind) bool, hook Hook) Hook {
 }
 
 // FailSync returns a hook that fails the i-th sync, counting both file and directory syncs from 0. On a Mem, the
-// unsynced data is then lost in the way that pages selects.
+// unsynced data is then lost. The pages argument selects whether a file's data disappears at once or at the next
+// crash.
 func FailSync(i int, pages Pages) Hook {
 	return Nth(i, Kind.Syncs, func(Op) error { return &SyncError{Pages: pages, Err: ErrInjected} })
 }

@@ -8,17 +8,19 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A thread that waits for a fast disk keeps its Go processor (P), because the read ends before the runtime notices
-// that it blocks. The disk would then get only one concurrent read per core, and all other goroutines would wait.
-// So a small read first tries the page cache without blocking. On a miss, it starts the disk read and yields,
-// letting other goroutines start their reads before it blocks.
+// A read from a fast disk ends before the Go runtime notices that the thread is blocked, so the thread keeps its
+// processor (P) while it waits. With ordinary reads, the disk would get only one concurrent read per core, and all
+// other goroutines would wait.
+//
+// A small read therefore first tries the page cache without blocking. On a miss, it starts the disk read and
+// yields, letting other goroutines start their reads before it blocks.
 
 // maxSmallReadBytes is the largest read that tries the page cache first. Larger reads come from scans, for which
 // the OS reads ahead.
 const maxSmallReadBytes = 12 << 10
 
-// missedReads yields the processor after a page cache miss. It suspends yielding while that is slow, so that reads
-// do not wait behind CPU-bound goroutines.
+// missedReads lets other goroutines run after a page cache miss. If getting the processor back takes long, it stops
+// yielding for a while, so that reads do not wait behind CPU-bound goroutines.
 var missedReads run.AdaptiveYielder
 
 // A cachedRead holds the state of one non-blocking read from the page cache. Instances are pooled together with
@@ -45,7 +47,8 @@ func (r *cachedRead) readNoWait(fd uintptr) {
 		r.err = nil
 	}
 	if want := len(r.into[0]); r.err == nil && r.n < want {
-		// Only some kernels start the disk read by themselves.
+		// Start fetching the missing bytes from disk. Not all kernels do so after an RWF_NOWAIT read misses the
+		// page cache.
 		_ = unix.Fadvise(int(fd), r.off, int64(want), unix.FADV_WILLNEED)
 	}
 }

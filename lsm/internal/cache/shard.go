@@ -25,7 +25,8 @@ const (
 	segmentBytesPerWord = 80
 	// minSegments is the minimum for a working shard: one segment in each queue and one free.
 	minSegments = 3
-	// Eviction shrinks the small queue to 1/smallQueueDivisor of the segments.
+	// The small queue of S3-FIFO, where new records start, has a target size of 1/smallQueueDivisor of the
+	// segments.
 	smallQueueDivisor = 10
 	// Evicting a segment normally keeps its recently read records, and so may free little space. After
 	// maxRetainingEvictions evictions for one insert, those records are dropped too.
@@ -287,8 +288,8 @@ func (s *shard) evictTokenLocked(hash, token uint64) {
 	}
 }
 
-// evictSpansLocked removes the records whose tokens are in spans. It scans only the part of the index that can hold
-// the hash tags in [lo, hi]. Matching records with other tags are removed too if they lie in that part.
+// evictSpansLocked removes the records whose tokens are in spans, from one part of the index. That part includes
+// all entries with hash tags in [lo, hi], and possibly some of their neighbours.
 func (s *shard) evictSpansLocked(spans base.Spans, lo, hi uint64) {
 	x := &s.mu.index
 	if x.used == 0 {

@@ -32,7 +32,7 @@ const (
 	TornOrDamaged = true
 	// LogEnd treats a WAL as corrupt if it was truncated or stops before the end that Close recorded.
 	LogEnd = true
-	// RewriteTail makes Open rewrite the groups at the end of the WAL that may never have been synced.
+	// RewriteTail makes Open rewrite the last commits of the WAL, which may never have been synced.
 	RewriteTail = true
 	// ReleaseLast releases WAL segments only after the manifest lists the tables that replace them.
 	ReleaseLast = true
@@ -47,7 +47,7 @@ const (
 	EndPlain = true
 	// EndStrict ends a read early only if the record found is strictly newer than all data not yet searched.
 	EndStrict = true
-	// HoldFiles keeps a compacted table's file until no reader's version refers to it.
+	// HoldFiles keeps a compacted table's file on disk while any reader may still use it.
 	HoldFiles = true
 	// Restamp retries a write with a higher timestamp if an existing record may supersede it.
 	Restamp = true

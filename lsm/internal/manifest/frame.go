@@ -39,7 +39,8 @@ func (p framePosition) afterFrame(payload []byte, sum uint32) framePosition {
 	return framePosition{p.generation, p.end + int64(frameHeadBytes+len(payload)+SyncMarkerBytes), sum}
 }
 
-// syncMarker returns the sync marker for the frame before p, and the marker's file offset.
+// syncMarker returns the marker that proves that the last frame was synced, and the marker's file offset. The
+// marker ends at p.
 func (p framePosition) syncMarker() (marker []byte, off int64) {
 	p.end -= SyncMarkerBytes
 	return appendFrame(nil, p, nil), p.end

@@ -55,7 +55,8 @@ type Table struct {
 
 	// sortCache is nil until cursors need it. It changes only while a shard's lock is held.
 	sortCache atomic.Pointer[sortCache]
-	// wastedSortWork counts the items that cursors sorted but never read since sortCache was last built.
+	// wastedSortWork counts the items that cursors sorted but never read. When the count is high enough, a cursor
+	// builds a new sortCache and resets the count.
 	wastedSortWork atomic.Int64
 
 	writers atomic.Int64

@@ -17,8 +17,8 @@ const (
 )
 
 // An overflowList is a skip list, in (token, key) order, for keys that found no hash slot. It allows one writer at
-// a time. Readers need no lock, because a node is initialized before it is linked from the bottom up, and is never
-// removed.
+// a time. Readers need no lock: the writer initializes a node before linking it, links the lowest level first, and
+// never removes a node.
 type overflowList struct {
 	head skipListNode
 	n    uint64

@@ -20,7 +20,7 @@ type Pool struct {
 
 	mu struct {
 		sync.Mutex
-		idle    [maxClasses][][]byte // free lists; class c holds buffers of piece << c bytes
+		idle    [maxClasses][][]byte // one free list for each size class, smallest first
 		bytes   int                  // total size of the idle buffers
 		maxIdle int                  // limit on the total size of the idle buffers
 		used    int                  // total size of the buffers in use
@@ -29,7 +29,7 @@ type Pool struct {
 	}
 }
 
-// maxClasses is the number of size classes. The largest pooled buffers have piece << 15 bytes.
+// maxClasses is the number of size classes. Each class has buffers twice as large as the previous one.
 const maxClasses = 16
 
 // NewPool returns a pool that holds up to limit bytes. Its smallest size class is minBufferBytes, clamped to

@@ -110,7 +110,8 @@ func (f *Filter) MayContain(token uint64) bool {
 	return true
 }
 
-// appendFilter appends
+// appendFilter appends the encoding of f to dst. In this layout, k is the number of probes and m the number of
+// bits:
 //
 //	scheme u8 | k u8 | 0 u16 | 0 u32 | m u64 | words u64[]
 func appendFilter(dst []byte, f Filter) []byte {
@@ -165,7 +166,7 @@ func decodeFilter(b []byte, parts int) (f Filter, known, ok bool) {
 type tokenBuffer struct {
 	pool   *offheap.Pool
 	memory [][]byte
-	blocks [][]uint64 // views of memory; all but the last are full
+	blocks [][]uint64 // the same buffers, viewed as slices of tokens; all but the last are full
 	n      int
 }
 

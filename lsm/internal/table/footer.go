@@ -82,7 +82,7 @@ func readFooter(f vfs.File, id uint64) (footer, error) {
 // readSection reads and verifies the section in [from, to). The caller must release the result with offheap.Free.
 func readSection(f vfs.File, id, from, to uint64) ([]byte, error) {
 	name := base.TableName(id)
-	// Invariant: to is within the file, so n is at most the file size.
+	// Invariant: the section ends within the file, so n is at most the file size.
 	n := to - from
 	if n < 4 || n > maxSectionBytes {
 		return nil, base.Corrupt(name, int64(from), "a section of 4 bytes to 1 GiB", fmt.Sprintf("%d bytes", n))

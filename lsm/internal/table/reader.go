@@ -13,7 +13,7 @@ type Reader struct {
 	*TopIndex
 	f      vfs.File
 	index  *Index  // nil if index pages are read on demand
-	filter *Filter // set only by Open
+	filter *Filter // the table's Bloom filter; nil unless the Reader came from Open
 }
 
 // Reader returns a Reader for the table in f. If index is nil, index pages are read on demand. The caller keeps
@@ -58,16 +58,18 @@ type Scratch struct {
 	stored, content []byte
 	index           Index // most recently read index pages
 
-	// HoldLargeReadSlot makes a Get of a large block count against the limit on concurrent large reads until
-	// ReleaseLargeReadSlot is called. Set it if the value is copied after Get returns. Otherwise any number of
-	// goroutines could be waiting to copy, each holding a large buffer.
+	// A semaphore limits concurrent reads of large blocks. HoldLargeReadSlot makes Get keep its slot in that
+	// semaphore until ReleaseLargeReadSlot is called. Set it if you copy the value after Get returns. This limits
+	// how many goroutines hold large buffers while they wait to copy.
 	HoldLargeReadSlot bool
-	heldSlot          chan struct{} // semaphore in which a slot is held, or nil
+	heldSlot          chan struct{} // the large-read semaphore if Get kept a slot in it, or nil
 }
 
-// ReleaseLargeReadSlot gives up the permit to read a large block, if Get kept one. Call it before anything that may
-// block. If all permits are taken, it also drops the buffers of s, so that the next Get does not hold large buffers
-// while it waits for a permit.
+// ReleaseLargeReadSlot releases the semaphore slot that Get kept after reading a large block, if any. Call it
+// before anything that may block.
+//
+// If the semaphore is full, the next Get may have to wait. The buffers of s are then dropped too, so that they do
+// not take up memory during the wait.
 func (s *Scratch) ReleaseLargeReadSlot() {
 	if s.heldSlot == nil {
 		return
@@ -202,7 +204,7 @@ const readAroundBytes = 512 << 10
 // twice, so the total cost is at most one read of the file.
 type readAroundTracker struct {
 	allowed   func() bool
-	requested base.Bits // one bit per readAroundBytes of the file
+	requested base.Bits // the regions that have already been prefetched
 }
 
 func newReadAroundTracker(bytes uint64, allowed func() bool) *readAroundTracker {
@@ -221,12 +223,14 @@ func (a *readAroundTracker) maybeReadAround(f vfs.File, off uint64) {
 const (
 	// blocksPerRun is the number of consecutive blocks that IterUnvisitedNearbyBlocks reads.
 	blocksPerRun = 8
-	// maxRunBytes excludes runs of blocks with large records, which gain nothing from being read together.
+	// maxRunBytes is the most that IterUnvisitedNearbyBlocks reads. Large blocks gain nothing from being read
+	// together.
 	maxRunBytes = 64 << 10
 )
 
-// IterUnvisitedNearbyBlocks returns an iterator over the short run of blocks around token, fetched in one read. It returns
-// nil if the run was returned before or is too large, or if the index is not in memory.
+// IterUnvisitedNearbyBlocks returns an iterator over a few consecutive blocks around token, for warming the cache
+// with one read. It returns nil if those blocks were returned before or are too large, or if the index is not in
+// memory.
 func (r *Reader) IterUnvisitedNearbyBlocks(token uint64) *Iter {
 	if r.index == nil {
 		return nil

@@ -10,21 +10,24 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Releases up to 0.5.0 could record a segment as the log's first even though the sync of its first commit group had
-// failed, because the next Open still found the group in the page cache. After a reboot, such a segment has a head
-// but no group. Nothing is lost: either that Open rewrote the group at the start of a later segment, or the volume
-// was full and the group had no records.
+// This file decides whether a log whose first segment has no commit group has lost data.
 //
-// A segment that has lost its groups must not be mistaken for this case. So the head must be valid, the file must
-// have its recorded length, and the salt may appear only in the header of the group that was rewritten. Further
-// evidence is also required. If a later segment has groups, nothing can be missing before its first group if:
+// Releases up to 0.5.0 could leave such a segment without losing anything. If the sync of a segment's first group
+// failed, the next Open still found the group in the page cache, and could record the segment as the log's first.
+// After a reboot the group was gone. That was harmless: either Open had rewritten the group at the start of a later
+// segment, or the volume was full and the group had no records.
 //
-//   - the empty segment still contains that group's header,
-//   - the group follows the end that Close recorded in a released segment, or
-//   - the group follows the last group of a released segment whose bytes still exist.
+// A real loss must not be mistaken for this case. So the segment's own header must be valid, and the file must have
+// its recorded length. The segment's salt, a number that marks each of its groups, may mark only the group that was
+// rewritten.
 //
-// A table newer than the later segment also counts, because a restart with free space leaves such a table. If no
-// segment has a group, the evidence is a Close that recorded the log's end before its first segment.
+// One of the following kinds of evidence is also required. The "next group" is the first group found in a later
+// segment.
+//   - The empty segment still contains the next group's header.
+//   - The next group follows the end of the log that Close recorded in an already flushed segment.
+//   - The next group follows the last group of an already flushed segment whose bytes still exist.
+//   - A table is newer than the next group's segment. A restart with free space leaves such a table.
+//   - No segment has a group, and Close recorded that the log ended before its first segment.
 //
 // The last two kinds of evidence do not rule out a disk that lost writes after confirming their syncs. Replay
 // therefore reports the skipped segment, and its caller must warn about it.
@@ -117,8 +120,9 @@ func (r *replayer) noGroupMissingBefore(g groupHeader, segment uint64) (bool, er
 	return followsReleasedSegment(r.rereader.fs, r.rereader.dir, r.extent.From, g)
 }
 
-// finishWithEmptyLog returns Replay's result when the first segment is empty and no later segment was accepted as
-// the start of the log. damaged is true if a later segment was rejected as corrupt.
+// finishWithEmptyLog returns Replay's result for a log without any usable commit group. It reports corruption
+// unless there is evidence that nothing was lost. damaged says whether replay has rejected a later segment as
+// corrupt.
 func (r *replayer) finishWithEmptyLog(damaged bool) (ReplayResult, error) {
 	u := r.emptyFirst
 	from := r.extent.From
@@ -165,9 +169,9 @@ func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g gr
 // over from a segment that was already flushed. It compares only headers. Checksums cannot be verified, because
 // they include the file number, which recycling changes.
 //
-// The search skips the file's first group, because a match there proves nothing. Recovery copies unsynced groups to
-// the start of a new segment, where they can have the same offset and sequence number. So g might really follow
-// such a copy, in a segment that has been lost.
+// The search skips the file's first group, because that group may have a duplicate. Recovery copies unsynced groups
+// to the start of a new segment, so a copy of a first group can have the same offset and sequence number. A match
+// would not show whether g follows the original or a copy in a lost segment.
 func (s *segmentFile) containsPreviousGroup(g groupHeader, firstLiveSegment uint64) (bool, error) {
 	head, err := s.bytes(0, headBytes)
 	if err != nil {
@@ -177,7 +181,8 @@ func (s *segmentFile) containsPreviousGroup(g groupHeader, firstLiveSegment uint
 	if badHead != nil {
 		return false, nil
 	}
-	end := int64(g.previous) // Recycling may have truncated the file before this offset.
+	// The commit group before g ended at this offset. The file may now be shorter, if it was recycled.
+	end := int64(g.previous)
 	for off := int64(headBytes + GroupHeaderBytes); off+GroupHeaderBytes <= min(end, s.size); off++ {
 		b, err := s.bytes(off, GroupHeaderBytes)
 		if err != nil {
