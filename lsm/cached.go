@@ -13,9 +13,10 @@ import (
 
 // A read consults the record cache after the memtables and before the tables.
 //
-// Invariant: a cache entry is the merge of all visible records of its key, except records that are in a memtable
-// but have not yet been passed to writeThroughCache. Merging an entry with the memtables of any version acquired
-// earlier thus yields the full record without reading a table, and reads are monotonic.
+// Invariant: a cache entry is the merge of all visible records of its key. It may lack only records that are in a
+// memtable but have not yet been passed to writeThroughCache. A reader that acquires a version and then finds a
+// cache entry therefore needs no table. Merging the entry with that version's memtables yields the full record, and
+// reads are monotonic.
 //
 // Each step that changes the visible records preserves the invariant:
 //
@@ -145,7 +146,8 @@ func (v *version) maxDot(slice int) (vclock.Dot, bool) {
 	return v.slices[slice][0].maxDot, true
 }
 
-// The cache is warmed in two ways, so that not every key has to be read from a table once after an Open or a flush:
+// After an Open or a flush, the first read of each key would miss the cache. Two kinds of cache warming reduce
+// these misses:
 //
 //   - While all tables fit into the cache, some reads of a frequently read table also cache the neighbouring
 //     records.
@@ -157,7 +159,7 @@ func (v *version) maxDot(slice int) (vclock.Dot, bool) {
 
 const (
 	// A read of a frequently read table may also cache the neighbouring records. A table counts as frequently read
-	// after minWarmingReads reads, or one read per recordsPerWarmingRead records if that is more.
+	// once its read count exceeds both minWarmingReads and its record count divided by recordsPerWarmingRead.
 	minWarmingReads       = 8
 	recordsPerWarmingRead = 256
 	// One in warmEvery reads of a frequently read table also caches the neighbouring records. This roughly doubles
@@ -234,8 +236,8 @@ func (m *memTable) markTokenRead(token uint64) {
 	m.readBits.Load().Add(m.readBitIndex(token))
 }
 
-// shouldCacheWholeMemtable reports whether a flush should cache every record in view. It should if many of them
-// were read, and the cache can hold both m and all tables.
+// shouldCacheWholeMemtable reports whether the flush of m should cache all of its records. It should if many of
+// them were read, and the cache can hold both m and all tables.
 func (t *Tree) shouldCacheWholeMemtable(m *memTable, view *memtable.View, read *base.Bits) bool {
 	n := 0
 	for i := range view.Len() {

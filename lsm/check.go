@@ -77,7 +77,7 @@ type dirChecker struct {
 	dir  string
 	// coldRoot is Options.ColdDir.
 	coldRoot string
-	// cold is this tree's subdirectory of coldRoot.
+	// cold is the directory that holds this tree's tables on the cold (slower) volume. It is inside coldRoot.
 	cold   string
 	report Report
 }
@@ -138,7 +138,8 @@ func (c *dirChecker) run() error {
 	return c.checkLog(expectedLogBounds(state, names), logs)
 }
 
-// findColdOrphans adds to the report the table files in the cold directory that the manifest does not list as cold.
+// findColdOrphans adds to the report any leftover table files on the cold (slower) volume. A file is left over if
+// the manifest does not place it on that volume.
 func (c *dirChecker) findColdOrphans(state *manifest.State) error {
 	needed := slices.ContainsFunc(state.Tables, func(m manifest.Table) bool { return m.Cold })
 	if c.coldRoot == "" {

@@ -115,7 +115,8 @@ type compactionJob struct {
 	slice int
 	runs  []*run
 	level uint8
-	// span is the token range to compact: all tokens, one chunk of a large compaction, or one key group.
+	// span is the token range to compact: all tokens, one chunk of a large compaction, or the range of one key
+	// group (a set of keys that are stored next to each other).
 	span base.Span
 	// targetRun is the ID of the existing run to which the output tables are added, when a large compaction is done
 	// in chunks. Zero means that they form a new run.
@@ -446,8 +447,8 @@ func (t *Tree) finishCompaction(j *compactionJob, err error) {
 }
 
 // inputs returns the sorted runs that the job changes. A job for one key group (a set of adjacent keys) omits runs
-// that have no key of the group. This keeps the manifest small, since hiding the compacted range in an input table
-// takes a manifest entry.
+// that have no key of the group. This keeps the manifest small, because each partly compacted table needs a
+// manifest entry that tells readers to skip the compacted range.
 func (j *compactionJob) inputs() ([]*run, error) {
 	if !j.keyGroupOnly {
 		return j.runs, nil
@@ -571,8 +572,8 @@ func (t *Tree) tableGCHorizons(runs []*run) (all []vclock.Dot) {
 }
 
 // mergeInto writes the records from m to out. Unless keepAll is set, it omits purgeable records and drops the
-// values of expired ones. It collects the tokens of both kinds in the set changed, for eviction from the record
-// cache.
+// values of expired ones. The changed parameter collects the tokens of the purged and expired records, so that they
+// can be evicted from the record cache.
 func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bool, changed *cacheInvalidationSet, p *compactionPacer) error {
 	expiredBefore := t.expiredBefore()
 	for n := 1; m.Next(); n++ {
@@ -606,12 +607,13 @@ func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bo
 	return m.Err()
 }
 
-// A large compaction is split into chunks. Each chunk is an independent compaction of one token range. It marks
-// that range as dropped in the input tables that extend beyond it, and adds its output to a run of the target
-// level. Then the compaction picker chooses again.
+// A large compaction is split into chunks. Each chunk is an independent compaction of one token range, and adds its
+// output to a run of the target level. An input table that lies only partly in the range is kept, and its compacted
+// part is marked as dropped. After each chunk, the compaction picker chooses again.
 //
-// No state is kept between chunks. The next chunk starts at the oldest input table, which is where the previous
-// chunk ended, even after a restart. A bottom run is thus compacted in round-robin order.
+// No state is kept between chunks. Each chunk starts at the oldest input table. Since the ranges that are done have
+// newer tables, the work continues where the previous chunk ended, even after a restart. A bottom run is thus
+// compacted in round-robin order.
 
 // chunkBytes is the approximate input size of one chunk of a large compaction. No automatic compaction reads much
 // more than twice that.
@@ -624,9 +626,8 @@ func (t *Tree) needsChunking(bytes uint64) bool { return bytes > 2*t.o.chunkByte
 // token. The output goes to the largest suitable run of the target level, or else to a new run.
 func (t *Tree) limitJobToChunkLocked(j *compactionJob, start uint64) {
 	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
-		// Find the runs that can receive the output: those in the output level that are not busy. Exclude a run
-		// that has a table at the start token, unless the run is already an input. That table would have to be
-		// rewritten too.
+		// A run can receive the output only if it is in the output level and not busy. A run that is not an input
+		// must also have no table at the start token, or the job would have to rewrite that table too.
 		return r.level != j.level || t.mu.busy[r] || (!slices.Contains(j.runs, r) && r.findTable(start) != nil)
 	})
 	slices.SortStableFunc(targets, func(a, b *run) int { return cmp.Compare(b.bytes, a.bytes) })

@@ -96,8 +96,9 @@ func (t *Tree) installIngestedTables(layers [][]*tableFile) error {
 // assignIngestedTablesToRun sets the level and run of newly ingested tables, which must be sorted and belong to one
 // keyspace slice. It returns the existing run that they extend, or nil. The caller holds t.editLock.
 //
-// Small ingests stay in level 0, like flushes. Other tables join a run of their level that they do not overlap. A
-// tree that is copied range by range thus gets the same runs as its source and needs no compaction.
+// Small ingests stay in level 0, like flushes. Otherwise the tables are added to an existing run of the same level,
+// if one has a gap at their token range. When a tree is copied range by range, the pieces of each source run are
+// thus joined again, and the copy needs no compaction.
 func (t *Tree) assignIngestedTablesToRun(tables []*tableFile, excludedRuns []*run) *run {
 	first := tables[0]
 	last := tables[len(tables)-1]
@@ -175,7 +176,8 @@ func (t *Tree) unblockClose() { t.closeBlockers.Done() }
 type Intake struct {
 	t       *Tree
 	records ingestStream
-	// blocks has one stream for each source table in Blocks.Encoded, in the same order.
+	// blocks holds the writers for AddBlocks. An export can contain blocks from several tables, and the i-th
+	// table's blocks go to blocks[i].
 	blocks         [maxExportedRuns]ingestStream
 	block          table.Block
 	one            [1]Record // scratch space that saves Add an allocation
@@ -199,7 +201,8 @@ func (t *Tree) newIntake() *Intake {
 		l.t = t
 	}
 	if t.writesBottomLevelToColdDir() {
-		// Keep the tables in level 0, so that a compaction moves their data to the cold volume.
+		// Imports write to the main volume, but the bottom level belongs on the cold volume. Keep the tables in
+		// level 0, and let a later compaction move their data to the bottom level.
 		return in
 	}
 	for i := range in.blocks {
@@ -327,7 +330,8 @@ func (t *Tree) validateBlockRecords(records []Record, source *Blocks) (size int,
 	return size, t.checkHeadroom(records)
 }
 
-// finish makes the imported tables durable and returns them, grouped by the stream that wrote them.
+// finish makes the imported tables durable. It returns one sorted list of tables for each ingestStream that
+// received data.
 func (in *Intake) finish() (layers [][]*tableFile, err error) {
 	for _, l := range in.allStreams() {
 		tables, err := l.finish()

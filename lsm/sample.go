@@ -16,11 +16,12 @@ import (
 // large key group appears in each sample, in proportion to its size.
 
 const (
-	// sampleBytes is roughly how many table bytes are read for one garbage sample.
+	// sampleBytes is roughly how many table bytes are read to estimate the garbage in a keyspace slice.
 	sampleBytes = 1 << 20
-	// A garbage sample is enlarged if it would otherwise contain fewer than sampleRecords records.
+	// sampleRecords is the fewest records on which an estimate of garbage should be based. If records are large,
+	// more bytes are read to reach this number.
 	sampleRecords = 32
-	// maxSampleBytes limits the size of a garbage sample, however large the records are.
+	// maxSampleBytes limits how much data is sampled for one estimate of garbage, however large the records are.
 	maxSampleBytes = 4 << 20
 	// busySampleBytes is how much is read to estimate garbage under load, where a rough estimate is good enough.
 	busySampleBytes = sampleBytes / 4
@@ -123,8 +124,8 @@ func (d *tokenDistribution) quantileSpan(i, n uint64) (base.Span, bool) {
 	return span, next > span.Lo
 }
 
-// chooseSample returns the token ranges to read for the n-th garbage sample. Multiplying the sample's byte counts
-// by scale gives estimates for the whole keyspace slice.
+// chooseSample returns the token ranges to read to estimate the garbage in a keyspace slice. The choice varies with
+// n, the number of the sample. Multiplying the sample's byte counts by scale gives estimates for the whole slice.
 func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Span, scale float64) {
 	// Only the tables decide the size of a sample, since memtables cost no I/O.
 	tables := tokenDistribution{span: d.span, runs: d.runs}

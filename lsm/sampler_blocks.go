@@ -18,7 +18,7 @@ import (
 const (
 	// A sample of a large tree visits about one record for every bytesPerVisit bytes of a block.
 	bytesPerVisit = 512
-	// maxRecordWeight is the largest number of records that one visited record may represent.
+	// A sample visits at least one in maxRecordWeight of a block's records on average, however small they are.
 	maxRecordWeight = 16
 )
 
@@ -28,7 +28,7 @@ type blockSource struct {
 
 	view   *memtable.View
 	blocks []table.BlockInfo
-	starts []int // the position in view of each block's first record, then the length of view
+	starts []int // index of each memtable block's first record, followed by view.Len()
 }
 
 func newMemtableSource(view *memtable.View) blockSource {
@@ -131,7 +131,8 @@ func (s *sampler) mergeIfNewest(r *Record, source *blockSource) (bool, error) {
 	isPreferred := func(other Record) bool { return own.Max.Less(other.Max) || (own.Max == other.Max && !passedSource) }
 	merge := func(other Record) {
 		if r.Kind == Causal {
-			// Copy the value, because the merged record may point into it and the next lookup reuses its buffer.
+			// Detach other from the lookup buffer, which the next lookup overwrites. The merged record may keep
+			// pointers to other's key and value.
 			other.Key = own.Key
 			other.Value = bytes.Clone(other.Value)
 			*r = s.tree.mergeRecords(*r, other)
@@ -168,8 +169,9 @@ func (s *sampler) mergeIfNewest(r *Record, source *blockSource) (bool, error) {
 	return true, nil
 }
 
-// findInTable returns a key's record in f. The record is valid until the next call. The lookup is not added to
-// s.workDone. Otherwise a tree with many overwritten keys would reach minSampleWork after sampling too few records.
+// findInTable returns a key's record in f. The record is valid until the next call. The lookup does not count
+// against the sample's work budget. Otherwise, in a tree with many overwritten keys, such lookups would use up the
+// budget before enough records were sampled.
 func (s *sampler) findInTable(f *tableFile, token uint64, key []byte) (r Record, found bool, err error) {
 	err = f.withReader(func(in table.Reader) (err error) {
 		r, found, err = in.Get(token, key, &s.lookupScratch)

@@ -19,13 +19,13 @@ import (
 
 // A memTable is a memtable together with its WAL bookkeeping.
 //
-// Invariant: each record of a memTable is logged in its own segments or later ones, so segments before those of the
-// oldest memTable are not needed.
+// Invariant: all records of a memTable are logged in WAL segment firstSegment or later. The segments before the
+// oldest memTable's firstSegment are therefore not needed.
 //
 // The memory is freed when no live version contains the memTable. Code that accesses its records must therefore
-// hold such a version, or be between BeginWrite and EndWrite, which prevents the flush. The exception is flushLoop,
-// since only it removes memtables from the current version. BeginWrite and EndWrite themselves are always safe to
-// call.
+// hold such a version, or be between BeginWrite and EndWrite, which prevents the flush. flushLoop needs neither
+// protection, because no other goroutine removes memtables from the current version. BeginWrite and EndWrite
+// themselves are always safe to call.
 type memTable struct {
 	*memtable.Table
 	versions        atomic.Int64 // number of live versions that contain the memtable
@@ -40,7 +40,10 @@ type memTable struct {
 	cachedMaxDot    atomic.Pointer[vclock.Dot] // nil until the memtable is immutable
 	readBits        atomic.Pointer[base.Bits]  // bitmap of the tokens read; nil before the first read
 	numReadBits     uint64
-	keyOvercount    atomic.Int64 // by how much the memtables overcount new keys, according to sampling
+	// keyOvercount is a correction, found by sampling, that EstimatedKeys subtracts from the key count. It is
+	// needed because memtables count a key as new even if a table already has it. Only the oldest memtable's value
+	// is used.
+	keyOvercount atomic.Int64
 }
 
 // mayHaveDotAbove reports whether the frozen memtable may hold a dot (write ID) above d. Most writes arrive in
@@ -80,9 +83,11 @@ type tableFile struct {
 
 	topIndex            atomic.Pointer[table.TopIndex]
 	file, filter, index atomic.Pointer[tableResource]
-	topIndexBytes       int64        // guarded by metadataCache.mu
-	countedRank         evictionRank // rank whose memory total includes this table's filter; guarded by metadataCache.mu
-	loading             atomic.Bool  // a goroutine is loading the filter or the index
+	topIndexBytes       int64 // guarded by metadataCache.mu
+	// The metadata cache adds up the sizes of Bloom filters for each eviction priority. countedRank is the priority
+	// under which this table's filter was added. It is guarded by metadataCache.mu.
+	countedRank evictionRank
+	loading     atomic.Bool // a goroutine is loading the filter or the index
 
 	versions    atomic.Int64  // number of versions and pins that reference the table
 	handles     atomic.Int64  // number of open descriptors; made negative when the table is discarded
@@ -96,9 +101,9 @@ type tableFile struct {
 	walCopiesUntil uint64
 	// onlyPlainUserRecords is set if the table is known to have no causal or system records.
 	onlyPlainUserRecords bool
-	// purged is set if compacting this table again would probably drop no more tombstones. The compaction that
-	// wrote the table read every run of its keyspace slice, and the estimated tombstone GC horizon had passed all
-	// of the table's records.
+	// purged is set if compacting this table again would probably drop no more tombstones. For that, the table must
+	// come from a compaction of all runs of its keyspace slice. The estimated tombstone GC horizon must also have
+	// passed all of the table's records by then.
 	purged bool
 	// firstUnpurged is the first record that was too new to purge when the table was written. Once the tombstone GC
 	// horizon passes this record, the table may be worth compacting again.
@@ -225,8 +230,9 @@ func (t *Tree) freeVersionIfUnused(v *version) {
 	t.unrefAndQueueUnusedTables(dead)
 }
 
-// unrefAndQueueUnusedTables is called when a version or a table pin is released. It decrements the count of live
-// versions, and queues the tables that are no longer referenced for compactLoop to discard.
+// unrefAndQueueUnusedTables is called when a version is freed or a table is unpinned. It decrements t.mu.versions,
+// which counts both live versions and pins. It also queues the given unreferenced tables for compactLoop to
+// discard.
 func (t *Tree) unrefAndQueueUnusedTables(dead []*tableFile) {
 	t.mu.Lock()
 	t.mu.unusedTables = append(t.mu.unusedTables, dead...)
@@ -289,7 +295,7 @@ func (v *version) replaceRuns(remove []*run, add []*tableFile) {
 	}
 	for _, r := range remove {
 		s := r.files[0].Slice
-		bySlice[s] = append(bySlice[s], nil...) // Rebuild the slice even if it gets no new tables.
+		bySlice[s] = append(bySlice[s], nil...) // Rebuild this keyspace slice even if it gets no new tables.
 	}
 	for i, files := range bySlice {
 		s := slices.DeleteFunc(slices.Clone(v.slices[i]), func(r *run) bool { return slices.Contains(remove, r) })
@@ -317,7 +323,8 @@ type run struct {
 	maxDot vclock.Dot   // the highest dot in any of the tables
 	bytes  uint64
 
-	// cleanSamples counts the samples that found neither garbage nor expiring data. It is owned by samplingLoop.
+	// cleanSamples counts how often this run was sampled without finding garbage or expiring data. isGarbageFree
+	// uses the count when table metadata cannot rule out garbage. It is owned by samplingLoop.
 	cleanSamples int
 	// liveKeysPerRecord is the ratio of live keys to records in the last sample of the keyspace slice, or nil
 	// before the first sample.
@@ -435,8 +442,8 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 				}
 			}
 			if i < len(found) && slices.Contains(s, found[i].largest) {
-				// The sampled estimate is still valid. Convert its share of bytes to a record count for the
-				// compaction picker.
+				// Sampling found much garbage in this keyspace slice, and that estimate is still valid. The
+				// estimate is a fraction of the bytes, but the compaction picker needs a number of records.
 				c.HasMuchGarbage = true
 				c.Purgeable = max(c.Purgeable, uint64(math.Ceil(found[i].share*float64(c.Records))))
 			}

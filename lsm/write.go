@@ -16,7 +16,7 @@ type writeWaiter struct {
 	batch [1]Record
 	err   error
 	ready chan struct{} // capacity 1, never closed
-	done  func(error)   // the complete method, bound once to avoid allocations
+	done  func(error)   // calls writeWaiter.complete; created once to avoid allocations
 	park  *wal.SpaceWaiter
 }
 
@@ -53,8 +53,8 @@ func (t *Tree) write(r Record) error {
 	for err == nil && !newer.IsZero() && defences.Restamp {
 		newer, err = t.writeWithNewTimestamp(newer.Stamp, &r, w)
 		if err != nil {
-			// The retry failed, but the first attempt was stored and may be visible. The check that prompted the
-			// retry can report a newer write where there is none, so the outcome is unknown.
+			// The retry failed, but the first attempt was stored. Readers may see that attempt, because the check
+			// for a newer write has false positives. The outcome is therefore unknown.
 			err = fmt.Errorf("%w: %w", ErrUncertain, err)
 		}
 	}
@@ -129,9 +129,9 @@ func (t *Tree) SubmitHere(batch []Record, done func(error)) {
 	}
 }
 
-// TryApply is like Apply, but does nothing and returns false if it would have to wait. It always would under
-// SyncAlways. Under other policies it would if the log is lagging, or if a record with Exact set requires a table
-// read.
+// TryApply is like Apply, but does nothing and returns false if it would have to wait. Under SyncAlways, it always
+// returns false. Under other policies, it returns false if the log is lagging, or if a record with Exact set
+// requires a table read.
 func (t *Tree) TryApply(batch []Record) (tried bool, err error) {
 	if !t.o.Sync.async || !t.queue.IsUnderHalfFull() || t.mayReadTables(batch) {
 		return false, nil
@@ -191,7 +191,8 @@ func (t *Tree) applyDurably(e wal.Entry, w *writeWaiter) error {
 }
 
 // enqueue appends e to the WAL buffer and reports whether the caller must commit it. Under an asynchronous sync
-// policy the caller never commits, since a commit may block until there is disk space for other writers' records.
+// policy, the commit is always left to logLoop. Otherwise the caller could get stuck on a full disk, waiting for
+// space to log other writers' records.
 func (t *Tree) enqueue(e wal.Entry) (leads bool, err error) {
 	if t.o.Sync.async {
 		return false, t.queue.Append(e)
@@ -350,14 +351,14 @@ func (v *version) newerDotBoundFromTables(t *Tree, r *Record) vclock.Dot {
 }
 
 // newerDotInTables searches the tables for a newer version of the last-writer-wins record r and returns its dot
-// (write ID), or zero. It returns bound if a table cannot be read.
+// (write ID), or zero. If a table cannot be read, it falls back to bound, the caller's conservative estimate.
 func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
-	// Try the cache first, because commits wait for this lookup and the writer has usually just read the key. If
-	// the cached record is no newer than r, no table has a newer one. A newer cached record proves nothing about
-	// the tables, since it may come from a concurrent write that arrived after r.
+	// Try the cache first, because commits wait for this lookup and the writer has usually just read the key. The
+	// cache can only prove that the tables have nothing newer than r. If the cached record is newer, the tables
+	// must still be searched, since that record may come from a write that arrived after r.
 	l.r = *r
 	l.found = true
 	if l.searchCache(t, v, r.Token, r.Key) && dotIfNewer(l.r.Max, r).IsZero() {
@@ -372,8 +373,8 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 	return dotIfNewer(l.r.Max, r)
 }
 
-// supersedingDot returns the dot (write ID) of a stored write that overrides the causal record r, or zero. It
-// returns bound if the key cannot be read.
+// supersedingDot returns the dot (write ID) of a stored write that overrides the causal record r, or zero. If the
+// key cannot be read, it falls back to bound, the caller's conservative estimate.
 //
 // r is overridden by a later write of the same actor, or by a later write that replaces everything before it, as a
 // last-writer-wins write does. Concurrent causal writes of other actors just become siblings.

@@ -22,8 +22,8 @@ type directWriter struct {
 	tried bool
 	// file is a second descriptor opened with O_DIRECT, or nil if direct writes are unavailable.
 	file *os.File
-	// pages is the aligned write buffer. Invariant: it starts with the file's contents from the last page boundary
-	// up to end.
+	// pages is the aligned write buffer. Invariant: it starts with a copy of the partial page that precedes the
+	// file offset in the end field. The next append has to write that page again.
 	pages []byte
 	end   int64
 }
@@ -32,8 +32,8 @@ type directWriter struct {
 // sync. If it returns false, the caller must use WriteAt instead. The WAL detects this optional method by type
 // assertion.
 //
-// The caller must be the file's only writer, and after a successful call must never write before the end of p.
-// AppendDirect must not run concurrently with itself or Close.
+// The caller must be the file's only writer. After a successful call, all later writes must start at or after
+// off+len(p). AppendDirect must not run concurrently with itself or Close.
 func (f *osFile) AppendDirect(p []byte, off int64) (handled bool, err error) {
 	d := &f.direct
 	if !d.tried {
@@ -62,9 +62,9 @@ func (f *osFile) AppendDirect(p []byte, off int64) (handled bool, err error) {
 		d.file = nil
 		return false, nil
 	}
-	// If the direct write ran out of space or memory, have the caller repeat it with buffered I/O. Callers take
-	// such an error to mean that nothing was written, but a direct write may have written some pages. Buffered I/O
-	// keeps the cases apart: the write reports a shortage, and the sync reports a device failure.
+	// If the direct write ran out of space or memory, have the caller repeat it with buffered I/O. Returning the
+	// error would imply that nothing was written, but some pages may have reached the disk. Buffered I/O has no
+	// such ambiguity: the write reports a shortage, and the sync reports a device failure.
 	if Lacking(osError(err)) {
 		return false, nil
 	}

@@ -102,8 +102,8 @@ func makeDir(fsys FS, dir string) error {
 	}
 	_, missing := fsys.Stat(dir)
 	if errors.Is(missing, fs.ErrNotExist) {
-		// Ignore permission errors from syncing the ancestors. If this process cannot read their directory, someone
-		// else created them.
+		// Ignore permission errors from syncing the ancestors. An ancestor inside a directory that this process
+		// cannot read was created by someone else, who is responsible for syncing it.
 		if err := makeDir(fsys, parent); err != nil && !errors.Is(err, fs.ErrPermission) {
 			return err
 		}
@@ -116,9 +116,9 @@ func makeDir(fsys FS, dir string) error {
 	}
 	err := fsys.SyncDir(parent)
 	if errors.Is(err, fs.ErrPermission) {
-		// Sync dir itself, because its parent cannot be opened for syncing, as with mode 0711. If dir is new, a
-		// journaling file system writes the parent's entry along with dir. If dir already existed, someone else
-		// created it.
+		// The parent cannot be opened for syncing, as with mode 0711, so sync dir itself. If dir is new, a
+		// journaling file system writes the parent's entry along with dir. If dir already existed, syncing that
+		// entry was up to whoever created it.
 		err = fsys.SyncDir(dir)
 	}
 	return err

@@ -238,8 +238,8 @@ func purgeableShare(runs []Run, c PickOptions) (share float64, ok bool) {
 
 // A sliceSummary holds the sizes by which pickSliceForBottomCompaction compares keyspace slices.
 type sliceSummary struct {
-	above, bottom uint64 // bytes in the eligible upper runs, and in the bottom run
-	runs          int    // number of eligible upper runs
+	above, bottom uint64 // bytes in the upper runs that can be compacted now, and in the bottom run
+	runs          int    // number of upper runs that can be compacted now
 	// busy is set if the bottom run is being compacted. In a keyspace slice without a bottom run, it is set if any
 	// run is.
 	busy bool
@@ -369,8 +369,8 @@ const (
 	// has less to scan. AboveHorizonRatio limits their size relative to the bottom run. It is low enough that they
 	// cause no write throttling.
 	AboveHorizonRatio = 0.25
-	// A compaction of upper runs prefers inputs of similar age, and may be postponed until there are enough of
-	// them. It is no longer postponed for that reason once the keyspace slice has more than fewRuns runs.
+	// While a keyspace slice has at most fewRuns runs, a compaction of its upper runs may wait until there are
+	// enough inputs of similar age.
 	fewRuns = 2 * RunsPerTier
 )
 

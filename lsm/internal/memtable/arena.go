@@ -65,7 +65,8 @@ func (a *arena) free() {
 // A recordRef locates a record in a shard's slabs. It is slab<<16 | (offset/8 + 1), so 0 means no record.
 type recordRef uint64
 
-// refBits is the width of a recordRef, enough to address 2 GiB of the smallest slabs.
+// refBits is the width of a recordRef: 22 bits for the slab number and 16 for the offset. That addresses 2 GiB even
+// if every slab has the minimum size.
 const refBits = 38
 
 func makeRef(slab, off int) recordRef { return recordRef(slab)<<16 | recordRef(off/8+1) }
@@ -123,8 +124,8 @@ func (s slabs) recordAt(p recordRef) (r base.Record) {
 	return r
 }
 
-// decodeRecord decodes the record at p into r, and leaves the fields that are not stored unchanged. It takes a
-// pointer because copying a returned Record would cost as much as decoding it.
+// decodeRecord decodes the record at p into r. It sets only the fields that a slab stores. It takes a pointer
+// because copying a returned Record would cost as much as decoding it.
 func (s slabs) decodeRecord(p recordRef, r *base.Record) {
 	b := s[p.slab()][p.off():]
 	flags := b[30]

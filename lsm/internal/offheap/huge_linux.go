@@ -15,7 +15,8 @@ const (
 	// slowHugePageFault is the duration above which a huge page fault may count as slow. The kernel needs less than
 	// this to zero a huge page that is readily available.
 	slowHugePageFault = 500 * time.Microsecond
-	// hugePageBackoff is the number of low-latency allocations that avoid huge pages after slow faults.
+	// When huge pages turn out to be slow to fault in, AllocLowLatency skips its next hugePageBackoff requests for
+	// them.
 	hugePageBackoff = 63
 
 	smallPagesPerHuge = HugeBytes / pageBytes
@@ -24,8 +25,8 @@ const (
 )
 
 var (
-	// backoffRemaining is the number of low-latency allocations that will still avoid huge pages. It can go
-	// negative.
+	// backoffRemaining is how many more times AllocLowLatency will avoid huge pages, because they were recently
+	// slow to fault in. It can go negative.
 	backoffRemaining atomic.Int64
 	lastFaultWasSlow atomic.Bool
 )

@@ -218,8 +218,8 @@ func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 	return leads, nil
 }
 
-// WaitNotFull blocks on p until the buffer is emptied or closed, or WakeSpaceWaiters is called. Other writers may
-// have filled it again by the time it returns.
+// WaitNotFull blocks until the buffer is emptied or closed, or WakeSpaceWaiters is called. Other writers may fill
+// the buffer again before WaitNotFull returns.
 func (b *Buffer) WaitNotFull(p *SpaceWaiter) {
 	b.mu.Lock()
 	if b.mu.err != nil || len(b.mu.group.Bytes) < b.mu.softLimit {
@@ -307,8 +307,8 @@ func (b *Buffer) wait(writerMayLead, batching bool) {
 	asleep := b.sleepIfIdle(writerMayLead, batching)
 	if asleep {
 		// Sleep until there is work. Invariant: each sleep ends with exactly one send, so the channel never holds a
-		// stale wakeup. Only the goroutine that clears the asleep flag may send. A writer that commits the group
-		// itself leaves that decision to FinishLeadingCommit.
+		// stale wakeup. Only the goroutine that clears the asleep flag may send. If a writer clears the flag to
+		// lead a commit, FinishLeadingCommit later either sends or sets the flag again.
 		<-b.wake
 		b.mu.Lock()
 		b.mu.signaled = false
