@@ -13,8 +13,9 @@ import (
 // write supersedes the values that its client had read. A last-writer-wins write may supersede any earlier or
 // concurrent write.
 //
-// A value that an acknowledged causal write has superseded must be gone. The exception is the same client's
-// previous write. If that write had not reached the coordinator yet, it may remain as a sibling.
+// A value that an acknowledged causal write has superseded must be gone, with one exception. If a client writes
+// twice, the second write's coordinator may not have received the first write yet. The first value may then remain
+// as a sibling.
 func checkCausalDurability(ops []Op, final Op) (violation string) {
 	shown := final.returnedValues()
 	for i := range ops {

@@ -36,9 +36,9 @@ func (c CRDTChange) String() string {
 	return fmt.Sprintf("%v-%v %s %q %s: %v", c.Start, c.End, group.Quote(c.Key), c.Mutation.Field.Name, what, c.Outcome)
 }
 
-// CRDTViolations checks the final states of CRDTs, read after all faults and calls have ended (K9). A counter must include
-// every acknowledged change and no change that was reported as not applied, and must count each request ID once. A
-// set or register must reflect its last change.
+// CRDTViolations checks the final states of CRDTs, read after all faults and calls have ended. A counter must
+// include every acknowledged change and no change that was reported as not applied, and must count each request ID
+// once. A set or register must reflect its last change. Violations have the rule ID "K9".
 //
 // CRDTViolations skips removed map fields and the keys for which deleted(key) is true. The callback must return true
 // for keys that were deleted, overwritten or expired.
@@ -144,8 +144,9 @@ func checkSet(changes []CRDTChange, s crdt.State) (violation string) {
 	return ""
 }
 
-// hasDefiniteLastChange reports whether some acknowledged candidate change began after all competing changes had
-// ended. It ignores changes that were not applied.
+// hasDefiniteLastChange reports whether a change of one kind certainly came after all changes of another kind, such
+// as an element's addition after all its removals. isCandidate selects the first kind, and isCompeting the second.
+// The later change must have been acknowledged. Changes that were not applied are ignored.
 func hasDefiniteLastChange(changes []CRDTChange, isCandidate, isCompeting func(*CRDTChange) bool) bool {
 	began := time.Duration(-1)
 	ended := time.Duration(-1)

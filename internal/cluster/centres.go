@@ -77,7 +77,7 @@ func (m *membership) updateDataCentreConfinement() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromBackup &&
 			m.cluster.clocks.hasDataCentreQuorum(v) &&
-			m.cluster.clocks.uncheckedGCHorizonReports() == nil // checked last, to include replies that have just arrived
+			m.cluster.clocks.uncheckedGCHorizonReports() == nil // last, as a new reply may show that the directory is stale
 	}
 	switch {
 	case confined != m.cluster.IsConfinedToOwnDataCentre():
@@ -87,8 +87,9 @@ func (m *membership) updateDataCentreConfinement() {
 		m.publishView()
 	case confined && !m.cluster.Ready() &&
 		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.RemainingStartupDelay() == 0:
-		// The other data centres are unreachable, so start serving within this one. By now the local members have
-		// had two gossip intervals to synchronize their clocks, and to notice the outage if they are starting too.
+		// The other data centres are unreachable, so start serving within this one. The wait of two gossip
+		// intervals has let the local members synchronize their clocks. It has also let those that are starting
+		// confine themselves to this centre.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; " +
 			"until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)

@@ -22,7 +22,8 @@ func (c *Cluster) RaiseExpiryWatermark(deadline int64) (accepted bool) {
 	return deadline <= c.store.Watermark.Load() || c.store.Watermark.Raise(deadline, c.agreedWallTime())
 }
 
-// clampToExpiryWatermark returns t, or the latest TTL deadline known to have passed on any member if that is later.
+// clampToExpiryWatermark returns the later of t and the expiry watermark. The watermark is the latest TTL deadline
+// known to have passed on some member's clock.
 func (c *Cluster) clampToExpiryWatermark(t time.Time) time.Time {
 	if watermark := c.store.Watermark.Load(); watermark != 0 && watermark > t.UnixMilli() {
 		return time.UnixMilli(watermark)

@@ -174,8 +174,8 @@ func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 // change.
 //
 // Comparing versions for equality would be too strict, because a causal write and the next read return different
-// versions for the same value. Instead, v must cover the key's newest write and live values, and the key's history
-// must contain v's newest write.
+// versions for the same value. Instead, neither side may be ahead of the other. The caller must have seen the key's
+// newest write and all its live values. The key's history must include the newest write that the caller has seen.
 func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) bool {
 	if len(set.Siblings) == 0 {
 		return v.Max().IsZero()
@@ -187,8 +187,8 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	case len(alive) == 0 && !newest.Tombstone:
 		return false
 	case len(alive) == 0 && siblings.AllExpired(set, endOfTime):
-		// Besides its tombstone, the key holds a concurrent value that has expired. Expiry counts as a change, so v
-		// is out of date.
+		// The newest write is a delete, but a concurrent value survived it and has since expired. Expiry counts as
+		// a change, so the caller's version is out of date.
 		return false
 	case set.IsPlain() && !mayNameNoOp:
 		return v.Max() == newest.Dot

@@ -19,10 +19,12 @@ import (
 // initialLockLease is how long the first run of a causal Update's function may block other Updates of the key.
 const initialLockLease = 500 * time.Millisecond
 
-// An UpdateFuncError wraps the error with which an Update's function ended the Update.
+// An UpdateFuncError wraps an error from the function that was passed to Update.
 type UpdateFuncError struct {
-	Err     error
-	Unknown bool // the result of an earlier run of the Update function was stored, and may remain
+	Err error
+	// Unknown is set if the Update may have changed the key despite the error, because an earlier attempt was
+	// stored.
+	Unknown bool
 }
 
 // Error returns the function's error message, with a note if the outcome is unknown.
@@ -42,10 +44,11 @@ type causalUpdate struct {
 	key     string
 	options Options
 	held    replica.Record // the key's record, merged from the owners' latest answers
-	// stored is the write ID of the last attempt that was written and only then found to conflict, or zero.
+	// stored identifies the last write that this Update stored, or is zero. An Update retries even after storing a
+	// write if the owners turn out to hold a concurrent value.
 	stored vclock.Dot
-	// replaced holds the values that an earlier attempt overwrote before it found a conflict. The retry starts from
-	// these values, to avoid applying the change twice.
+	// replaced holds the values that this Update's last stored write overwrote. A retry starts from these values,
+	// to avoid applying the change twice.
 	replaced []vclock.Sibling
 
 	unlock    func() // nil unless the key's lock is held
@@ -153,8 +156,8 @@ func (c *Coordinator) probeFirstOwner(key string) {
 
 // ReadBeforeWrite reads the record on which a read-modify-write builds. It first tries the node's default read
 // level, so that the write sees what a read would. If that fails or is slow, it falls back to the write's own
-// level, to be as available as that level promises. It fails on a node that has reached no majority since it
-// started.
+// consistency level, so that the read needs no more owners than the write. It fails on a node that has reached no
+// majority since it started.
 func (c *Coordinator) ReadBeforeWrite(ctx context.Context, key string, o *Options) (replica.Record, error) {
 	if c.cluster.IsStrandedWithoutMajority() {
 		return replica.Record{}, c.cluster.NotReadyError()
@@ -187,9 +190,9 @@ func downgradeStrongToQuorum(level Level) Level {
 	return level
 }
 
-// timeoutForReadBeforeWrite limits the first read of a read-modify-write, which uses the node's default read level.
-// After this time the read falls back to the write's level, instead of waiting seconds for a network split to be
-// detected. The timeout allows for hedging and read repair, but is at most half of the remaining time.
+// timeoutForReadBeforeWrite returns how long ReadBeforeWrite tries the default read level before it falls back to
+// the write's level. Without a timeout, it would wait seconds for a network split to be detected. The timeout
+// allows for hedging and read repair, but is at most half of the call's remaining time.
 func (c *Coordinator) timeoutForReadBeforeWrite(ctx context.Context, key string) time.Duration {
 	var targetBuf targetBuffer
 	targets := targetBuf[:0]
@@ -200,9 +203,9 @@ func (c *Coordinator) timeoutForReadBeforeWrite(ctx context.Context, key string)
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// siblingsForUpdateFunc returns the siblings to pass to the Update function. On a retry it undoes the previous attempt's
-// write, so that the change is not applied twice: it hides the written value and restores the replaced values. It
-// cannot tell whether another writer has also replaced those values.
+// siblingsForUpdateFunc returns the siblings to pass to the Update function. A retry must not apply the change
+// twice, so it gets the values that the previous attempt overwrote, in place of that attempt's result. It gets
+// those old values even if another writer has overwritten them too, because that cannot be detected.
 func (u *causalUpdate) siblingsForUpdateFunc() (vclock.Set, error) {
 	set, err := u.held.Set()
 	if !u.stored.IsZero() {

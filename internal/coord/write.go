@@ -170,8 +170,8 @@ func chooseWritePath(w *Write, supportsPaxos bool, owners int) writePath {
 func (c *Coordinator) writePathOf(w *Write) writePath {
 	v := c.cluster.View()
 	if v == nil || w.Op != OpUpdate || w.Level == Strong {
-		// Pass placeholders for Paxos support and the number of owners. Either there is no cluster view to supply
-		// them, or they do not affect this write's path.
+		// The last two arguments are dummies. Either there is no cluster view to supply them, or they do not affect
+		// this write's path.
 		return chooseWritePath(w, false, 0)
 	}
 	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key)))))
@@ -184,14 +184,16 @@ type Options struct {
 	TTL     time.Duration // 0 means no expiry
 	Expires int64         // in Unix milliseconds; if not 0 it takes the place of TTL
 	Sloppy  bool
-	// Replaces means that the caller has set Seen, the version that a causal write supersedes.
+	// Replaces is true if the caller has named the version that a causal write replaces. The Seen field holds that
+	// version.
 	Replaces bool
 	Seen     vclock.Version
 
 	// The remaining options were added after version 0.2.0. Messages carry them in a separate byte string, which
 	// AppendExtensions encodes.
 
-	// IfAbsent requires that the key has no value. IfUnchanged requires that its version is still Seen.
+	// IfAbsent requires that the key has no value. IfUnchanged requires that the key still has the version in the
+	// Seen field.
 	IfAbsent, IfUnchanged bool
 	// KeepTTL keeps the expiry time of the value that is replaced. Touch keeps the value and changes only its
 	// expiry time.

@@ -1,8 +1,9 @@
 package paxos
 
-// BatchSummary describes a batch, the calls that share a ballot, after all of them have decided what to write.
+// A BatchSummary describes a batch once all its calls have decided what to write.
 //
-// A batch is one attempt of single-decree Paxos. Its calls retry in new batches until one is chosen.
+// A batch is a group of calls that share a ballot, and is one attempt of single-decree Paxos. If the ballot is
+// preempted, or the proposer releases it to start over, the calls retry in a new batch.
 //
 //	          promised             all have decided            accepted
 //	prepare -----------> decide --------------------> accept -----------> chosen
@@ -24,8 +25,8 @@ type BatchSummary struct {
 
 	// CanSkipAccept is set if all calls can be answered from the result of the prepare, without an accept phase.
 	CanSkipAccept bool
-	// HasTimestampsForNoOp is set if the key's current values can be proposed again under this ballot. That takes
-	// one unused timestamp per sibling, between the key's newest write and the ballot.
+	// HasTimestampsForNoOp is set if the ballot is high enough to propose the key's current values again. Each
+	// value then gets a new timestamp of its own, which must lie between the key's newest write and the ballot.
 	HasTimestampsForNoOp bool
 	// CanUseLowBallot is set if the batch may retry with a ballot just above the key's newest write, instead of one
 	// derived from the current time. It is false after too many such attempts have failed.
@@ -76,8 +77,8 @@ func (f BatchSummary) NextAction() BatchAction {
 	case f.HasWrites && f.IsLowBallot:
 		return BatchRetryHigh
 	case f.HasWrites && f.LeaseExpired:
-		// The lease has expired, so the owners may already have promised a higher ballot. Start over while nothing
-		// has been sent. If only some owners accepted the proposal, its outcome could be left unknown.
+		// The lease has expired, so some owners may already have promised a higher ballot. A proposal sent now
+		// might be accepted by only a few owners, which could leave its outcome unknown. Start over instead.
 		return BatchRetryLonger
 	case f.HasWrites:
 		return BatchSendWrites
@@ -86,8 +87,9 @@ func (f BatchSummary) NextAction() BatchAction {
 	case !f.HasTimestampsForNoOp:
 		return BatchRetryLow
 	case !f.IsLowBallot && f.CanUseLowBallot:
-		// Re-propose the value under the lowest possible ballot. A ballot at the current time would overwrite
-		// recent writes that the prepare did not find (rule: low-seal).
+		// Propose the existing value again under the lowest possible ballot, because the ballot becomes the value's
+		// timestamp. With the current time, the old value would overwrite recent writes that the prepare did not
+		// find (rule: low-seal).
 		return BatchRetryLow
 	case f.MustDeleteExpired:
 		return BatchSendExpiry

@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// OpPrepare asks an owner to promise a ballot, and OpRelease withdraws that request. The owner answers a prepare
-// like a read, or with Superseded and the conflicting promise as the reply's dot. Both messages consist of a read
-// request, followed by
+// OpPrepare asks an owner to promise a ballot, and OpRelease withdraws that request. An owner that promises replies
+// as it does to a read. An owner with a conflicting promise replies with the status Superseded, and puts that
+// promise's ballot in the reply's dot. Both requests consist of a read request, followed by
 //
 //	ballot 8 | id 8 | lease 8
 //

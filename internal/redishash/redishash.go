@@ -1,8 +1,8 @@
 // Package redishash defines how a Redis hash is stored in a CRDT map. The Redis server and kvctl share it.
 //
-// A field whose value is an integer (see crdt.ParseCount) is a counter, and any other field is a register. Go code can
-// also build maps that no hash corresponds to. Their sets are not part of the hash, and a register hides a counter
-// of the same name.
+// A field whose value is an integer (see crdt.ParseCount) is a counter, and any other field is a register. A map
+// written from Go may hold more than a hash can show. Fields that are sets are left out of the hash. If a register
+// and a counter have the same name, the hash shows the register.
 package redishash
 
 import (
@@ -53,9 +53,9 @@ func FieldValue(hash crdt.State, name string) ([]byte, error) {
 
 // AppendSet appends the mutations that set a field of hash to value.
 //
-// If the old and new values are both integers, the mutations add the difference to the field's counter instead of
-// replacing the counter. The counter thus keeps the request IDs that prevent a concurrent addition from being
-// counted twice.
+// An integer is stored as a counter, which remembers the request IDs of additions so that none is counted twice.
+// Replacing the counter would lose those IDs. If the old and new values are both integers, the mutations therefore
+// add the difference instead.
 func AppendSet(dst []crdt.Mutation, hash crdt.State, name string, value []byte) []crdt.Mutation {
 	n, isCount := crdt.ParseCount(value)
 	if !isCount {

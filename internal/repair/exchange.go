@@ -112,9 +112,9 @@ type outgoingExchange struct {
 	// bytesPerToken is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
 	bytesPerToken int
 	result        ExchangeResult
-	// timeoutStep is the backoff level that sets the timeout of messages with records. The timeout must not grow
-	// during a session, because the peer waits for the next message only about as long as the previous message's
-	// timeout. A message that took longer than that would find the session closed.
+	// timeoutStep is the backoff level that sets the timeout of messages with records. It must not grow during a
+	// session. The peer derives the session's idle timeout from the previous message's timeout, so a slower message
+	// could find the session closed.
 	timeoutStep pace.BackoffLevel
 	allowance   *pace.SlowLinkBackoff
 }

@@ -115,9 +115,9 @@ type nodeWriteHistory struct {
 	store *Store // the Store that opened the directory last
 	// writes holds the client writes that this process has stored and that are still above the GC horizon.
 	writes []loggedWrite
-	// seen maps each token to the newest write that the node may ever have stored for it. Records that were
-	// streamed as whole table blocks are left out. They lie below the tombstone GC horizon, where nothing is
-	// checked.
+	// seen holds, for each token, an upper bound on the dots of all writes that the node has ever stored. It
+	// ignores records that were streamed as whole table blocks. Those lie below the tombstone GC horizon, where
+	// nothing is checked.
 	seen map[uint64]vclock.Dot
 	// received holds the partitions that the node has streamed completely and has stored ever since.
 	received map[int]bool

@@ -30,14 +30,14 @@ type PartitionChecksums struct {
 		moment EpochAndLossCount
 		table  *sums.ChecksumTable
 		known  ring.Set
-		// uncountedUpTo is an upper bound on the timestamps of the records that the checksums omit because they
-		// were written before the last reset.
+		// The checksums omit the records written before the last reset. uncountedUpTo is an upper bound on the
+		// timestamps of those records.
 		uncountedUpTo uint64
 	}
 }
 
-// A checksumDelta is what one WriteBatch adds to the checksums once it is in the WAL. It is computed in advance, because
-// keys and values are invalid after ApplyWrite returns.
+// A checksumDelta is the change that one WriteBatch makes to the checksums. The delta is applied once the batch is
+// in the WAL, but is computed earlier, because the batch's keys and values are invalid after ApplyWrite returns.
 type checksumDelta struct {
 	generation EpochAndLossCount
 	terms      []sums.RecordSum
@@ -129,7 +129,7 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 }
 
 // trimToNewGCHorizon drops the checksums of the records up to horizon, and marks the remaining checksums as valid
-// for comparison. It does nothing if the epoch has changed or data was lost since the snapshot in began.
+// for comparison. It does nothing if the current epoch or count of data losses differs from the argument began.
 //
 // Call it after anti-entropy has synchronized the partitions' replicas. The checksums may omit records, for example
 // those from before a restart. That no longer matters, because all replicas now have those records.

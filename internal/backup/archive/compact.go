@@ -43,9 +43,8 @@ func NextSegmentsToCompact(segments []*Upload, ended bool, retention time.Durati
 	return due[max(firstSmall, 0)]
 }
 
-// CountSegmentsToCompact returns how many of the log segments are due for compaction, assuming that more segments
-// will follow. The second result counts only the segments whose compaction has less than largeCompactionBytes of
-// input.
+// CountSegmentsToCompact returns how many segments of a log that is still growing are due for compaction. The
+// second result leaves out the inputs of large compactions (see IsLargeCompaction).
 func CountSegmentsToCompact(segments []*Upload, retention time.Duration) (all, small int) {
 	for _, inputs := range dueCompactions(segments, false, retention) {
 		all += len(inputs)

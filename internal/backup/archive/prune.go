@@ -16,7 +16,8 @@ import (
 //
 // A pruner works from one catalog, while nodes continue to upload and compact. It deletes three kinds of objects:
 //
-//	obsolete uploads  not needed for any time since RetentionStart (retention.go); retained bases and placements replace them
+//	obsolete uploads  not needed to restore any time since RetentionStart (retention.go); the retained base
+//	                  backups and topology uploads replace them
 //	old log segments  the output of their compaction is in the bucket, and replaces them
 //	orphans           parts of uploads that never got their head object (orphans.go)
 //
@@ -24,11 +25,11 @@ import (
 // wait for readers. A reader that misses an object lists the bucket again.
 //
 // Invariants:
-//   - A covered time since RetentionStart stays covered, and so does the latest covered time, however old it is. This
-//     also holds with concurrent pruners, within the limit stated on Pruner.
+//   - Every restorable time from RetentionStart on stays restorable. So does the latest restorable time, however
+//     old it is. This also holds with concurrent pruners, within the limit stated on Pruner.
 //   - No log segment or incremental backup is deleted that a restore to such a time would replay.
-//   - Nothing is deleted unless its replacement was read within the last RetentionGracePeriod. The time spent reading
-//     replacements is not counted, whether in one call or in several interrupted calls.
+//   - Nothing is deleted unless its replacement was read within the last RetentionGracePeriod. That period is extended
+//     by the time spent reading replacements, whether in one call or in several interrupted calls.
 //   - Pruning leaves nothing that a check would mistake for a lost object.
 //
 // invariants.go checks all four before the first delete.
@@ -53,8 +54,8 @@ type Pruner struct {
 	verifyDuration time.Duration
 	// orphans records when each leftover object of an unfinished upload was first seen, in Unix milliseconds.
 	orphans map[string]int64
-	// placementCopies caches the encryption key of each spare copy of the cluster topology, so that the copy's
-	// header is read only once.
+	// placementCopies caches the encryption keys of the duplicate topology uploads that are kept as spares. Each
+	// Prune checks whether a spare uses an old key, and would otherwise have to read its header again.
 	placementCopies map[Name]encryptionKey
 	// deleted holds the uploads that the last call of Prune deleted.
 	deleted map[Name]bool
@@ -84,11 +85,11 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		replacements = nil
 	}
 
-	// Read the newer uploads in full before deleting those that they replace. The catalog has checked only their
-	// headers:
+	// Read the newer uploads in full before deleting the uploads that they replace. The catalog has checked only
+	// their headers, which is not enough:
 	//
 	//  1. A uploads a base backup or a compacted log segment. Later one of its pages is corrupted in the bucket.
-	//  2. B's catalog has the intact header, by which the older uploads are not needed.
+	//  2. B sees the intact header, and concludes that the older uploads are not needed.
 	//  3. If B deleted those, the only readable copy of their records would be gone.
 	//
 	// TestNothingGoesBeforeItsReplacementWasRead reproduces this.
@@ -119,10 +120,10 @@ func (p *Pruner) WasDeleted(n Name) bool { return p.deleted[n] }
 
 // mayBePrunedBy reports whether the given cluster can safely decide what to delete. It must have the encryption
 // keys of all uploads and be the newest cluster. Also, no two clusters may have written to the archive
-// concurrently:
+// concurrently. Otherwise writes could be lost:
 //
 //  1. Cluster Y is restored from the archive while cluster X still runs. Both go on writing there.
-//  2. X stops. It is not the newest cluster, so its final state expires with the retention period.
+//  2. X stops. It is not the newest cluster, so its last uploads are kept only for the retention period.
 //  3. Y would then delete the only copy of the writes that X accepted after the restore.
 //
 // TestOnlyTheSoleSuccessorPrunes reproduces this.
@@ -135,9 +136,10 @@ func (c *Catalog) mayBePrunedBy(cluster string) bool {
 // RetentionStart returns the earliest time that must stay restorable. It guards against two mistakes that would delete
 // history:
 //
-//   - The wall clock jumps ahead. To ignore the jump, now is capped by the monotonic time since the first call.
-//   - A node is started with a shorter retention period, or the default. Each log segment is therefore kept for the
-//     period that it was written with.
+//   - The wall clock jumps ahead. To ignore the jump, the pruner lets no more time pass since its first call than
+//     the monotonic clock shows.
+//   - A node is started with a shorter retention period, perhaps because the setting was left out. Each log segment
+//     is therefore kept for the period that it was written with.
 //
 // TestAShorterKeepOrALeapOfTheClockPrunesNoHistory in package archiver reproduces both.
 func (p *Pruner) RetentionStart(c *Catalog, now int64) (unixMillis int64) {
@@ -189,8 +191,8 @@ func (p *Pruner) excludeSpareTopologyCopies(
 	return rest, nil
 }
 
-// readEncryptionKeyOf returns the key with which the Placement upload n is encrypted. isIntact is false if the
-// upload is missing or unreadable.
+// readEncryptionKeyOf returns the key that encrypts n, an uploaded copy of the cluster topology. isIntact is false
+// if the upload is missing or unreadable.
 func (p *Pruner) readEncryptionKeyOf(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
 	if known, ok := p.placementCopies[n]; ok {
 		return known, true, nil
@@ -232,9 +234,9 @@ func (p *Pruner) verifyReplacementUploads(ctx context.Context, c *Catalog, uploa
 
 // verifyRemainingParts checks the integrity of an upload, resuming where an earlier call stopped.
 //
-// A check stays valid for RetentionGracePeriod plus the time spent on successful reads. Without this extension, the
-// first checks of a large archive would expire before the last had finished. Failed reads extend nothing, or
-// repeated failures would keep old checks valid forever.
+// The pruner trusts a verified upload for RetentionGracePeriod, not counting the time spent on verification.
+// Otherwise, in a large archive, the first results would expire before the last upload was read. Time spent on
+// failed reads does count, so that repeated failures cannot keep old results valid forever.
 func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {
 	v, isBegun := p.partlyVerified[u.Name]
 	if !isBegun {

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxPageBytes limits the size of a page. It leaves room for a record of the maximum size next to the page's
-	// raw SSTable blocks.
+	// maxPageBytes limits the size of a page. A page can hold both copied SSTable blocks and individual records, so
+	// the limit is well above the size of the largest record.
 	maxPageBytes    = 2 * store.MaxRecordBytes
 	maxHeaderBytes  = 8 << 20
 	maxObjectBytes  = 2 * maxPageBytes
@@ -31,7 +31,7 @@ type Upload struct {
 
 	key    encryptionKey
 	sealer sealer
-	epoch  *topology.Epoch // set only for a Placement
+	epoch  *topology.Epoch // the decoded Header.Topology, or nil if the upload has none
 }
 
 // A Header describes an upload. FORMAT.md says which kinds have which fields.
@@ -60,8 +60,8 @@ type Header struct {
 	// Level counts how often the log segment's records have been compacted.
 	Level int `json:"level,omitempty"`
 
-	// Epoch is the membership epoch in which a base or incremental backup was taken. If the backup fills a gap in
-	// the archived log, Epoch dates from the time of that gap instead.
+	// Epoch is the membership epoch in which a base or incremental backup was taken. A backup that fills a gap in
+	// the archived log instead names an epoch that was current during the gap.
 	Epoch uint64 `json:"epoch,omitempty"`
 	// Extents lists the partitions in the backup.
 	Extents []PartitionRange `json:"extents,omitempty"`

@@ -25,8 +25,9 @@ const (
 	// hold a value, and another replica has no record. If that replica may have deleted the value and purged the
 	// tombstone, the read does not return the value.
 	Disputed = true
-	// SpannedRound repeats a read that found nothing if a round of tombstone GC may have run between the replicas'
-	// answers. A delete could have been written and purged in that time, so the answers only appear to agree.
+	// SpannedRound repeats a read that found nothing if tombstone GC may have run between the replicas' answers.
+	// Such answers only appear to agree: one may be from before the key was written, and another from after it was
+	// deleted and purged.
 	SpannedRound = true
 	// TTL makes reads treat an expired value as missing.
 	TTL = true
@@ -59,8 +60,8 @@ const (
 	// FreshActors gives a node a new writer ID (actor) for version vectors at each start and after data loss.
 	// Otherwise two different writes could get the same version (invariant I6).
 	FreshActors = true
-	// CausalActors makes a node use one writer ID (actor) for causal writes, which version vectors track, and a
-	// different one for last-writer-wins writes.
+	// CausalActors gives a node separate writer IDs (actors) for causal and last-writer-wins writes. With one ID, a
+	// causal write would replace the node's earlier last-writer-wins writes even if it had not seen them.
 	CausalActors = true
 	// KeyLocks serializes the causal writes to a key at their coordinator.
 	KeyLocks = true
@@ -85,8 +86,8 @@ const (
 	Ceiling = true
 	// HandOver makes a node whose clock is wrong forward its calls to another member.
 	HandOver = true
-	// SharedTime makes a node whose wall clock is far off derive its timestamps from the time that most members
-	// have reached.
+	// SharedTime makes a node whose wall clock is far off base its timestamps on the clocks of a majority of
+	// members.
 	SharedTime = true
 	// ComparedClock makes a node compare its wall clock with those of a majority of members before it records the
 	// time at which it lost data or missed writes. A slow clock would record too early a time, and repair would
@@ -119,8 +120,8 @@ const (
 	ClosedHints = true
 	// Exchange enables background anti-entropy between owners.
 	Exchange = true
-	// NeedCut keeps a partition that has missed writes marked for repair until anti-entropy has covered those
-	// writes. One session may not be enough, because it compares records only up to a cutoff time in the past.
+	// NeedCut clears a partition's repair request only when anti-entropy has covered the missed writes. One session
+	// may not be enough, because a session skips the most recent writes.
 	NeedCut = true
 	// Yield slows down hint delivery and anti-entropy while client writes are slow.
 	Yield = true
@@ -171,9 +172,12 @@ const (
 	// HealQuorum makes a replica that has lost data run anti-entropy with enough other replicas to overlap every
 	// write quorum, before it counts as recovered.
 	HealQuorum = true
-	// HealCloses makes a node's peers reject writes with old timestamps before the node recovers lost data from
-	// them. It prevents this sequence: the node acknowledges a write, loses it, and recovers from a peer that lacks
-	// the write. The write then reaches that peer, and succeeds with a quorum that still counts the lost copy.
+	// HealCloses makes a node's peers reject delayed writes before the node recovers lost data from them. Otherwise
+	// a write could succeed with too few copies:
+	//
+	//  1. A node acknowledges the write, and then loses it.
+	//  2. The node recovers from a peer that the write has not reached yet.
+	//  3. The peer acknowledges the write. The coordinator counts two copies, but only one exists.
 	HealCloses = true
 	// HealDrop makes a recovering owner drop the values that the other owners have deleted and purged.
 	HealDrop = true
@@ -251,19 +255,18 @@ const (
 	// Lapsed keeps a linearizable read from relying on a replica that has promised a Paxos ballot and has timed out
 	// waiting for its proposal. The proposal may have reached other replicas.
 	Lapsed = true
-	// ShownHorizon treats two "not found" answers as different if tombstone GC advanced between them, because a
-	// delete may have been purged in that time.
+	// ShownHorizon keeps two "not found" answers from proving that a key is unchanged if tombstone GC advanced
+	// between them. A delete may have been written and purged in that time.
 	ShownHorizon = true
 	// ExactNewer makes a replica read the key before it rejects a write as older than its own data. The highest
 	// version in an SSTable's metadata is not enough, because it may belong to another key.
 	ExactNewer = true
-	// MissedBallots makes a replica reject a read repair that may have raced with Paxos. The sign of a race is that
-	// the replica knows of a ballot that the repaired record's version vector does not include. The reader then
-	// reads the key through Paxos.
+	// MissedBallots makes a replica reject a read repair that may have raced with Paxos. The replica suspects a
+	// race if a ballot known to it is missing from the record's version vector. The reader then reads the key
+	// through Paxos.
 	MissedBallots = true
-	// MissedRecords keeps tombstone GC from advancing past a record that an unfinished Paxos proposer has not seen.
-	// Records behind the GC horizon count as final, but that proposer could still replace this one with an older
-	// value.
+	// MissedRecords delays tombstone GC while an unfinished Paxos ballot could overwrite a record that its proposer
+	// has not seen. If the GC horizon passed the record, reads would wrongly treat the record as final.
 	MissedRecords = true
 	// VitalBallots lets a node with a full disk accept Paxos proposals that delete a key or keep its current value.
 	VitalBallots = true
@@ -276,8 +279,9 @@ const (
 	// MoveBlanket makes a new owner promise one Paxos ballot for all keys of a streamed partition, to replace the
 	// old owners' per-key promises.
 	MoveBlanket = true
-	// DeleteBlanket makes a causal delete go through Paxos if a replica has lost its per-key Paxos promises. Any
-	// key could then have an unfinished ballot, even one whose record shows no use of Paxos.
+	// DeleteBlanket makes a causal delete go through Paxos if a replica has lost its per-key Paxos promises. A
+	// forgotten ballot could otherwise bring the deleted value back, even if the key's record shows no use of
+	// Paxos.
 	DeleteBlanket = true
 )
 
@@ -294,9 +298,9 @@ const (
 	// ReadOnce keeps a majority read from returning a last-writer-wins write that its coordinator may still retry
 	// with a higher timestamp. The write would otherwise appear to take effect twice.
 	ReadOnce = true
-	// ReadBlankets applies to a replica that has forgotten its per-key Paxos promises, as after a restart. A
-	// proposal under a forgotten ballot may still overwrite the replica's record. Where that is possible, the
-	// replica says so in its reply to a majority read.
+	// ReadBlankets makes a replica warn a majority read if a forgotten Paxos ballot may still overwrite the
+	// replica's record. The read must not treat such a record as final. A replica forgets ballots when it restarts,
+	// for example.
 	ReadBlankets = true
 	// ReadExpiry makes a majority read that finds a just-expired value confirm the expiry with the owners, or
 	// delete the value. Otherwise a node with a slower clock could return the value again.
@@ -326,8 +330,8 @@ const (
 	// ballot becomes the value's timestamp. With a needlessly high ballot, the old value could overwrite a newer
 	// write that the proposer has not seen.
 	LowSeals = true
-	// SealSiblings applies when Paxos proposes a key's concurrent values (siblings) again. It gives each of them a
-	// new timestamp above all earlier ballots.
+	// SealSiblings gives a key's concurrent values (siblings) new timestamps when Paxos proposes them again. If
+	// they kept their old timestamps, a merge with the record of an earlier, failed ballot could drop them all.
 	SealSiblings = true
 )
 
@@ -336,7 +340,7 @@ const (
 	// Receipts lets a proposer find out whether its interrupted Paxos write took effect. Each value lists the
 	// ballots of the recent writes that it includes, and the proposer looks for its own ballot there.
 	Receipts = true
-	// Since makes a value record how far back its list of recently applied Paxos writes reaches. Otherwise a
+	// Since stores, with each value's list of recent Paxos writes, how far back the list reaches. Otherwise a
 	// proposer whose write was trimmed from the list would conclude that the write never took effect.
 	Since = true
 	// Bases makes replicas remember which last-writer-wins writes a Paxos read-modify-write was based on, so that
@@ -356,8 +360,9 @@ const (
 	// LastRun keeps DB.Update from calling the user's function again while the value from the previous attempt
 	// could still be chosen by Paxos.
 	LastRun = true
-	// Renewal applies when a CRDT update retries and finds that its earlier Paxos proposal took effect after all.
-	// The update then writes its result again under its current ballot, so that a later merge cannot drop it.
+	// Renewal applies when a CRDT update took effect although its Paxos ballot failed. The update then gives the
+	// items that it added a new dot. Another replica may list the old dot as seen without having the items, and a
+	// merge would take that for a removal.
 	Renewal = true
 	// SentExpiry makes the deletion of an expired value and the next write use separate Paxos ballots. With one
 	// ballot they would get the same version, and a conditional write could not tell them apart.
@@ -391,8 +396,8 @@ const (
 	WatchStart = true
 	// WatchRenewal makes a watch reread a value before reporting its expiry, because the TTL may have been renewed.
 	WatchRenewal = true
-	// WatchLog makes a slow watcher recheck all keys if changes that it has not consumed were dropped from the
-	// in-memory change log.
+	// WatchLog makes a watcher recheck all keys if it falls so far behind that the in-memory change log drops
+	// unread changes.
 	WatchLog = true
 )
 

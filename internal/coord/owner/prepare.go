@@ -259,9 +259,9 @@ func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, m
 	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(maxWait)), leaseEnded)
 }
 
-// checkOldProposalIsCurrent returns nil if this node may acknowledge a Paxos proposal whose timestamp was too old
-// for the normal write path. It returns errs.Superseded if the node holds a different record, or if another ballot
-// may still undo the proposal.
+// checkOldProposalIsCurrent checks a Paxos proposal that arrived so late that tombstone GC may have passed its
+// timestamp. It returns nil if this node may acknowledge the proposal. It returns errs.Superseded if the node holds
+// a different record, or if another ballot may still undo the proposal.
 func (o *Owner) checkOldProposalIsCurrent(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {

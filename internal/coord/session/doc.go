@@ -1,4 +1,4 @@
-// Package session records which versions of each key the calls of one context have seen, so that later calls never
-// see an older version. Package coord consults the session. KeyHistories carries part of a session from a client to a
-// node and back.
+// Package session keeps calls that share a context from going back in time. A session records the versions of each
+// key that the calls have seen, and package coord makes sure that later calls see no older version. A remote client
+// and a node exchange the session's entries for a call's keys as KeyHistories.
 package session

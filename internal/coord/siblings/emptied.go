@@ -34,9 +34,9 @@ func emptiedCollectionKind(s vclock.Sibling) crdt.Kind {
 	return state.Kind()
 }
 
-// appendEmptiedCollections appends to alive the CRDT states found in set's tombstones. When a set or map becomes
-// empty, its tombstone records which elements were removed. Merging that state keeps a concurrent write from
-// bringing them back. The appended states expire with the last live value.
+// appendEmptiedCollections adds a key's emptied sets or maps to its live values, so that they can be merged. An
+// emptied collection is stored as a tombstone that records the removed elements. Merging it keeps a concurrent
+// write from bringing those elements back. Each added value gets the latest expiry time of the live values.
 func appendEmptiedCollections(alive []vclock.Sibling, set vclock.Set, merged proposedCRDT) []vclock.Sibling {
 	if !slices.ContainsFunc(set.Siblings, IsTombstoneOfEmptiedCollection) {
 		return alive

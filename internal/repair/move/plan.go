@@ -70,8 +70,8 @@ const (
 var emptyPageBytes = len(new(replica.Pulled).AppendHead(nil, 0))
 
 // EstimateReplicaComparisons estimates the extra work when a rebalancing reduces a partition's number of replicas.
-// Each remaining replica must then check the others for writes that it has missed. The results are the number of
-// such replicas, and the bytes that they receive if they have missed nothing.
+// Each remaining replica must then ask the others for writes that it has missed. The results are the number of such
+// replicas and the minimum size of the replies, which is one empty page each.
 func EstimateReplicaComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 	for p := range next.Ring.Partitions() {
 		owners := next.Ring.Owners(p)

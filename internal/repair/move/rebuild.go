@@ -27,12 +27,13 @@ const maxRecentRecordBytes = 16 << 20
 
 // A RebuildJob describes lost partitions to recover by streaming.
 type RebuildJob struct {
-	// Sources maps each partition to the UIDs of the intact owners to stream it from. These owners must already
-	// reject new writes with timestamps up to Loss.UpTo, the newest that this node may have lost.
+	// Sources maps each partition to the UIDs of the intact owners to stream it from. Loss.UpTo is the newest
+	// timestamp that this node may have lost. Before the rebuild starts, the sources must stop accepting writes at
+	// or below that timestamp.
 	Sources map[int][]uint64
 	Loss    store.DataLoss
-	// Began records the membership epoch and this node's data losses at the start. The rebuild fails if either
-	// changes. Set it before asking the source owners to reject old writes (see Sources).
+	// Began holds the membership epoch and this node's count of data losses when the job began. The rebuild fails
+	// if either changes. Set it before asking the sources to stop accepting writes up to Loss.UpTo.
 	Began store.EpochAndLossCount
 	// Stored is called after each page is stored. Healed is called with the number of partitions that have just
 	// been fully rebuilt.
@@ -69,9 +70,9 @@ func (m *Mover) Rebuild(v *cluster.View, job *RebuildJob) error {
 	return cmp.Or(f.failed, m.store.CheckNoEpochChangeOrLoss(job.Began))
 }
 
-// ResetRebuildProgress makes a later Rebuild restart the partitions from their first token. Call it before running
-// anti-entropy on them. Anti-entropy with a damaged owner may resurrect deleted values, and Rebuild removes those
-// only in the token ranges that it streams afterwards.
+// ResetRebuildProgress makes the next Rebuild stream the partitions from the beginning. Call it before running
+// anti-entropy on them, which may bring deleted values back from a damaged owner. Rebuild removes such values as it
+// streams, so a resumed Rebuild would miss some.
 func (m *Mover) ResetRebuildProgress(partitions ring.Set) {
 	for p := range partitions.All() {
 		delete(m.rebuildPass.cursors, p)
@@ -157,8 +158,8 @@ type recentRecordBuffer struct {
 }
 
 // tryAdd buffers a copy of r if r is recent and the buffer has room, and reports whether it did. horizon is the
-// tombstone GC horizon of r's partition. A record is recent if it is newer than the lowest horizon given in any
-// call so far.
+// tombstone GC horizon of r's partition. All partitions seen so far share one cutoff for "recent", which is the
+// lowest of their horizons.
 func (u *recentRecordBuffer) tryAdd(r *replica.KeyRecord, horizon uint64) bool {
 	u.minHorizon = min(u.minHorizon, horizon)
 	aboveHorizon := u.minHorizon > 0 && r.Dot.Stamp > u.minHorizon

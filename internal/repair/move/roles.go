@@ -71,9 +71,9 @@ func (m *Mover) UnavailableOwnerID(v *cluster.View) string {
 	return ""
 }
 
-// SetDeliberatelyNotReady records whether this node fails its readiness probe on purpose because another owner is
-// missing. That blocks a rolling deployment or scaling step, so the cluster then replaces the missing owner without
-// the usual delay.
+// SetDeliberatelyNotReady records whether this node is failing its readiness probe on purpose, because another
+// owner is missing. A failing probe holds up rolling deployments and scaling. To unblock them, the cluster replaces
+// the missing owner without the usual delay.
 func (m *Mover) SetDeliberatelyNotReady(withheld bool) { m.readinessWithheld.Store(withheld) }
 
 func (m *Mover) unreachableDurations() fleet.UnreachableDurations {
@@ -100,8 +100,9 @@ func (m *Mover) instanceStatusJSON(v *cluster.View) string {
 	return string(b)
 }
 
-// assignsRolesAutomatically reports whether the cluster decides by itself which members store data, or which may
-// shut down next.
+// assignsRolesAutomatically reports whether the cluster must make decisions about its members by itself. It chooses
+// the members that store data if Policy.Owners is set. It also chooses the order of shutdowns while any member is
+// stopping.
 func (m *Mover) assignsRolesAutomatically(v *cluster.View) bool {
 	return v.Policy.Owners > 0 || m.cfg.Policy.Owners > 0 || anyMemberStopping(v)
 }
@@ -245,9 +246,9 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 	}
 }
 
-// AddHandoverAdvice adds to err the advice to set Options.Owners, which makes stopping nodes hand over their data.
-// Deployments need that option if stopped nodes never return. The advice is added only if the option is unset and a
-// member has shut down while holding data. A nil err stays nil.
+// AddHandoverAdvice extends err with a suggestion to set Options.Owners. That option makes stopping nodes hand over
+// their data, which is necessary if they never return. It returns err unchanged if err is nil, the option is
+// already set, or no member has shut down while holding data.
 func AddHandoverAdvice(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err

@@ -45,7 +45,8 @@ func (m *Mover) streamLoop() {
 			}
 			m.recordStreamResult(v, err)
 			if err != nil || v.Pulls.Len() > 0 {
-				// Keep checking until the move ends, because this node may lose data that it has already received.
+				// Run again soon, to retry after an error or to look for more partitions to stream. Until the move
+				// ends, this node may lose a partition that it has already received.
 				until = run.Now().Add(streamRetryDelay)
 			}
 		}
@@ -109,8 +110,8 @@ func (x *partitionStreamer) run(v *cluster.View) error {
 	if x.damaged.Len() == 0 {
 		x.loss = store.DataLoss{}
 	} else if damage.HasLostDataSince(x.loss) || damage.RecoveryDelay(x.loss) > 0 {
-		// This node has lost data in partitions that it is receiving. Do not stream until recovery from that loss
-		// may begin; RecoveryDelay explains the wait.
+		// This node has lost data in partitions that it is receiving. Do not stream until every member's clock is
+		// past the timestamps of the lost records (see RecoveryDelay).
 		return nil
 	}
 	todo := x.mover.store.Moves.PartitionsToStream(v.Place).Without(x.mover.store.Moves.PartitionsToDrop())
