@@ -52,8 +52,8 @@ type Health struct {
 	connectedAt atomic.Int64
 	// silent is set when a health probe times out, and cleared when the member next answers a read quickly.
 	silent atomic.Bool
-	// stalled is set when a read from the member is very slow, and cleared once the member reports that its disk
-	// writes are fast. See hasSlowDisk.
+	// stalled is set when a read from the member is very slow, which may mean that its disk is slow. hasSlowDisk
+	// clears the flag unless the member confirms the suspicion by reporting a slow WAL.
 	stalled atomic.Bool
 	// stalledAt is the time of the last very slow read, in Unix nanoseconds. It is reset to 0 after
 	// stallPenaltyDuration.

@@ -27,11 +27,13 @@
 //	memory          buffer.go pools large values, and copier.go copies multi-key results
 //	assertions      checks.go, under the build tag invariants
 //
-// A plain Put that races with an Update waits at the owners for the Update's lease, for at most 100 ms. If its
-// timestamp is above the ballot, the Put then replaces the Update's value. Otherwise the owners reject it, and it
-// reads the key to learn whether the Update saw it. If so, the Put took effect. If not, it retries with a new
-// timestamp. If a newer Put reaches a majority before the Update's record does, the Update runs again on the Put's
-// value. If the record may have been read before the Put replaced it, the Update's outcome is unknown.
+// A plain Put that races with an Update waits at the owners for the Update's lease, for at most 100 ms. What
+// happens next depends on the Put's timestamp:
+//   - A Put that is newer than the Update's ballot replaces the Update's value. If the Put reaches a majority
+//     first, the Update runs again on the Put's value. If the Update's value may have been read before it was
+//     replaced, the Update's outcome is unknown.
+//   - The owners reject any other Put. Its coordinator then reads the key. If the Update saw the Put, the Put has
+//     taken effect. Otherwise the Put is retried with a new timestamp.
 //
 // Rules:
 //   - Answers count only within one epoch. A call that learns of a newer epoch retries with that epoch's owners.

@@ -75,9 +75,9 @@ func planRead(v *cluster.View, partition int, level Level, now time.Time) *readP
 	return plan
 }
 
-// needsLocalAnswer reports whether the read's initial requests can reach a quorum only with this node's answer. In
-// that case the local copy supplies the values, and the remote owners may omit theirs. If the local disk hangs, the
-// read asks one more owner, which does send values.
+// needsLocalAnswer reports whether the read starts by asking exactly a quorum of owners, including this node. Such
+// a read waits for the local copy anyway, so the remote owners need not send values. If the local disk hangs, the
+// read gets the values from an additional owner.
 func (p *readPlan) needsLocalAnswer() bool { return p.targets[0].Local() && p.first == p.need.Count }
 
 // A keyReadState tracks one key of a batched read. It only detects whether all answers are equal, which needs far less
@@ -91,7 +91,7 @@ type keyReadState struct {
 	answered, failed uint64
 	record           *replica.Record // the record from one owner's answer, preferably this node's
 	own              bool            // the record field holds this node's own copy
-	hasValue         bool            // the record field includes its value, which some replies omit
+	hasValue         bool            // false if record came from a reply that omits values
 	differ           bool
 }
 
@@ -237,8 +237,9 @@ func (g *multiKeyRead) isPending() bool {
 	return false
 }
 
-// isValueOmitted reports whether an owner omitted a value for lack of memory. A caller with a memory budget should
-// then request fewer keys, rather than read them all individually.
+// isValueOmitted reports whether an owner left a key's value out of its batch reply, for lack of memory or time.
+// Such keys are normally read again one by one. A caller that cannot wait for memory retries with a smaller batch
+// instead.
 func isValueOmitted(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded }
 
 // collectAnswers sends the batches and counts the replies. After each hedge delay it asks one more owner for every

@@ -14,8 +14,10 @@ import (
 
 // A strongMutation tracks a change to a counter, set or map across its Paxos attempts.
 //
-// If a change takes effect although its own ballot failed, it gets a new dot (write ID) before it is acknowledged
-// (rule: renewed-dot). Otherwise it could be lost, as in TestSimChangeOutlastsALostBallot:
+// A change can take effect although its own ballot failed, because a later ballot may find it and commit it. Such a
+// change gets a new dot (write ID) before it is acknowledged (rule: renewed-dot). A merge removes an item if the
+// other replica has seen the item's dot but lacks the item. No replica has seen the new dot. With the old dot the
+// change could be lost, as in TestSimChangeOutlastsALostBallot:
 //
 //  1. Ballot 10 adds an element to a set with dot 10, reaches only owner A, and is preempted.
 //  2. Ballot 20 lacks the element, and reaches only C. A write at consistency level One builds on C's value. All
@@ -46,9 +48,10 @@ func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint6
 // replacePlaceholderDots tags the items that a Redis script added to a CRDT with the dot (write ID) of the
 // current Paxos ballot. It records the items in c.Mutation, and returns the value to write.
 //
-// The script does not know the ballot, so it uses lower dots as placeholders. Keeping them could lose the items.
-// All ballots share one version vector entry, so a replica that has seen ballot 20 appears to have seen placeholder
-// 15 too. Since that replica lacks the item, a merge would treat the item as removed.
+// The script runs without knowing the ballot, so it makes up dots, which may be lower than the ballot. Storing
+// those dots could lose the items. Suppose that an item has the made-up dot 15. A replica that has seen ballot 20
+// appears to have seen dot 15 too, because all ballots share one version vector entry. That replica lacks the item,
+// so a merge would treat the item as removed.
 func (c *strongMutation) replacePlaceholderDots(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	if !crdt.Encoded(value) || (len(alive) == 1 && bytes.Equal(value, alive[0].Value)) {
 		return value
@@ -94,8 +97,9 @@ func mergedCausalContext(alive []vclock.Sibling) (seen vclock.History) {
 	return seen
 }
 
-// reassignWriteIDOrFail gives the mutation a new dot (write ID) when a retry finds that an earlier attempt took effect. If
-// that is impossible, it fails the call with an unknown outcome.
+// reassignWriteIDOrFail is called when a retry finds that an earlier attempt of the mutation took effect. It gives
+// the added items a new dot (write ID), so that a later merge cannot mistake them for removed items. If they may
+// already have been lost in that way, it fails the call with an unknown outcome.
 func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
 	d, err := c.reassignWriteID(prepared, now, call.out.wrote.Max())
 	if err != nil {
@@ -105,10 +109,10 @@ func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos
 	return d, nil
 }
 
-// reassignWriteID gives a new dot (write ID) to the CRDT items that a mutation added. It is needed if the mutation
-// took effect although its Paxos ballot failed. Another replica may then list the old dot as seen without having
-// the items, which a merge takes to mean that the items were removed. The error is errOutcomeUnknown if such a
-// merge may already have happened.
+// reassignWriteID gives a new dot (write ID) to the CRDT items that a mutation added. It is needed when the
+// mutation's Paxos ballot failed, but a later ballot found the items and kept them. A replica that never received
+// the items may still list their old dot as seen. A merge with that replica would treat the items as removed. The
+// error is errOutcomeUnknown if such a merge may already have happened.
 //
 // f holds the key's current record, and applied is the ID of the failed attempt's write.
 func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (strongCallDecision, error) {

@@ -24,8 +24,9 @@ func FreePage(records []ScannedRecord) { scannedSlices.Put(records) }
 // mergePages merges the owners' records key by key, up to lastKey, or to the end if lastKey is nil. mismatches
 // lists the indexes of the records on which the owners disagree.
 func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRecord, mismatches []int) {
-	// Find the highest tombstone GC horizon among the partition's existing owners. A new owner that is still
-	// receiving the partition needs no read repair for records at or below that timestamp.
+	// Find the highest tombstone GC horizon among the partition's existing owners. They all hold every write up to
+	// that timestamp. A new owner will therefore receive those writes with the rest of the partition, and needs no
+	// read repair for them.
 	var horizon uint64
 	for _, p := range pages {
 		if !p.incoming {

@@ -42,7 +42,8 @@ type reportRequest struct {
 	To, Epoch, Stamp uint64
 	Kind             string
 	Reader           activity.ReadablePrefixes `json:",omitempty"`
-	// Usage says which keys to count, and how. It applies only to usage reports.
+	// Usage applies only to reports of storage usage. It selects a key prefix, and either an estimate or an exact
+	// count.
 	Usage usage.Query `json:",omitzero"`
 	// Partitions lists the partitions that a usage report should cover, in ascending order.
 	Partitions []int `json:",omitempty"`

@@ -95,9 +95,9 @@ func (c *Claim) Take(bytes int) (fitsInBudget bool) {
 	return c.growReservationLocked(c.mu.used + int64(bytes))
 }
 
-// Cover accounts for values that have already been read, for stores that do not reserve memory while reading. It
-// grows the reservation to bytesRead, the total since the last Release, and reports whether that fits in the
-// budget.
+// Cover charges the budget for values that have already been read. The gateway needs it when its backend, unlike a
+// *kvstore.DB, does not reserve memory while reading. Cover grows the reservation to bytesRead, the total since the
+// last Release, and reports whether that fits in the budget.
 func (c *Claim) Cover(bytesRead int) (fitsInBudget bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -48,14 +48,14 @@ type Node interface {
 	Layout(v *cluster.View) wire.ClusterLayout
 	// Peek returns the result of a Get if that is available without waiting. Otherwise ok is false.
 	Peek(key string, level coord.Level) (it wire.Item, ok bool)
-	// Answer executes a single-step request.
+	// Answer executes a request that needs only one round trip with the client, such as a Get or a Put.
 	Answer(ctx context.Context, q *wire.Request) wire.Reply
 	// Update executes an update whose function runs in the client.
 	Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply
 	// Watch starts the watch that the client's command describes. The wake callback is called when the watcher may
 	// have an update to poll.
 	Watch(begin wire.WatchCommand, wake func()) (*watch.Watcher, error)
-	// Watched converts the state of a watched key to an item.
+	// Watched converts the state of a watched key to the form in which it is sent to the client.
 	Watched(state *watch.KeyState[watch.ReadResult]) wire.Item
 	// Administer runs a long admin operation. It reports progress by calling step, until step returns false.
 	Administer(ctx context.Context, q *wire.Request, step func(wire.Reply) bool) wire.Reply

@@ -43,7 +43,7 @@ type subscription struct {
 	// No other lock may be acquired while mu is held, because package watch calls wake with its own lock held.
 	mu struct {
 		sync.Mutex
-		// ended is set once the subscription's goroutine has stopped reading the channel calls.
+		// ended is set once the subscription's goroutine has stopped accepting requests.
 		ended bool
 		// woken lists the watches that may have updates to send.
 		woken []*servedWatch
@@ -245,7 +245,7 @@ func (s *subscription) nextWatchToPoll() (w *servedWatch) {
 	return w
 }
 
-// encodePendingUpdates encodes as many of the watch updates that the client is waiting for as fit into one reply.
+// encodePendingUpdates encodes the watch updates that the client is waiting for. It stops when the reply is full.
 func (s *subscription) encodePendingUpdates() (body []byte) {
 	for len(body) < maxUpdateBytes {
 		w := s.nextWatchToPoll()

@@ -22,8 +22,9 @@ type BackupStatus struct {
 	// Uploaded is set if the base backup is stored in the bucket. Until a cluster's first backup, the cluster's
 	// initial state serves as the base, and Uploaded is false.
 	Uploaded bool
-	// OwnersSinceEpoch is the membership epoch in which the partition got its current owners. A node that is still
-	// in an earlier epoch has missed that change, so its uploads do not help to restore later times.
+	// OwnersSinceEpoch is the membership epoch in which the partition got its current owners. A node in an earlier
+	// epoch has missed that change. It should not back up the partition, because no restore to a time after the
+	// change could use its upload.
 	OwnersSinceEpoch uint64
 	// Recovering is set while the cluster recovers from the forced removal of an owner. A base backup taken before
 	// the recovery ends would be unusable.
@@ -37,8 +38,9 @@ type BackupStatus struct {
 	// Suspect is set if the archive may differ from the live data, so that a new base backup is due immediately.
 	// The cause is a partial restore, or uploads by version 0.4.0, which could omit writes.
 	Suspect bool
-	// OwnersWithCompleteLog lists the UIDs of the owners that have archived all their writes since the owners last
-	// changed. A restore can rely on these owners once the writes from before that change are archived too.
+	// OwnersWithCompleteLog lists the UIDs of the owners that have archived all their writes since the partition's
+	// last change of ownership. That alone is not enough for a restore, which also needs the writes from before the
+	// change.
 	OwnersWithCompleteLog []uint64
 }
 
@@ -103,9 +105,9 @@ func (c *partitionSetCoverage) backupStatus(horizon uint64, keepFrom int64, curr
 			spared += s.Bytes + requestBytes
 		}
 	}
-	// Check whether a newer base backup would let pruning delete log segments that should not stay forever. All
-	// segments since the current backup's horizon are kept until that backup is replaced. They may hold values that
-	// have since been deleted, or use an old encryption key.
+	// Check whether this base backup keeps unwanted log segments in the archive. The segments that follow it cannot
+	// be pruned until it is replaced. They may hold values that have since been deleted, or use an old encryption
+	// key.
 	pins := slices.ContainsFunc(c.history.LogSegments, func(u *Upload) bool {
 		return u.Through >= TimestampToMillis(b.horizon) && (u.Bytes > 0 || u.key.id != currentKey.id)
 	})

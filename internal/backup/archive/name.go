@@ -108,8 +108,8 @@ func newBadObjectError(n Name, what string) *BadObjectError {
 	return &BadObjectError{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
 }
 
-// withObjectName returns a copy of the error that refers to the object head. It is used to attribute damage in one
-// object to the whole upload.
+// withObjectName returns a copy of the error with a different object name. Callers pass the name of an upload, to
+// attribute damage in one of its objects to the whole upload.
 func (f *BadObjectError) withObjectName(head Name) *BadObjectError {
 	return &BadObjectError{head, f.text, f.kind, f.missing}
 }

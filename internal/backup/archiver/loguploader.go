@@ -123,8 +123,9 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	up.sending = up.archiver.collector.swapBatch(up.free)
 	if !up.sending.full {
-		// Once this batch is uploaded, the store may purge the tombstones before pinPoint. This is skipped for a
-		// full batch, which may have dropped deletes. Their tombstones must stay until a backup has copied them.
+		// Once this batch is uploaded, the store may purge the tombstones written before the position pinPoint.
+		// That would be unsafe if the batch had overflowed, because some deletes might be missing from it. Their
+		// tombstones must stay until a backup has copied them.
 		up.sending.pinPoint = pinPoint
 	}
 	up.wake.Clear()
@@ -134,11 +135,12 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	return up.uploadBatch(ctx, when == flushAtClose)
 }
 
-// shouldAdvanceTombstoneRetention reports whether it is time to advance the pin, the log position from which the
-// store retains tombstones. That happens every pinInterval, and immediately if there is no pin.
+// shouldAdvanceTombstoneRetention reports whether it is time to let the store purge more of the archived
+// tombstones. The store keeps all tombstones after a log position called the pin. The pin advances every
+// pinInterval, and is set immediately if there is none.
 //
-// It also happens immediately after a change of owners. A backup can fill a gap in the log only for partitions that
-// the node has owned since the pin. With an old pin, gaps in newly gained partitions could not be filled.
+// The pin also advances as soon as partitions change owners. If the archived log later has a gap, a backup can fill
+// that gap only for the partitions that the node already owned at the pin.
 func (up *logUploader) shouldAdvanceTombstoneRetention() bool {
 	pin := up.archiver.store.Hold.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()

@@ -23,9 +23,9 @@ const (
 	uploadTime  = 10 * time.Second
 	// basePageBytes is the size of a base backup's pages.
 	basePageBytes = 512 << 10
-	// minBytesForBlocks is the average partition size from which a backup copies whole SSTable blocks instead of
-	// individual records. A block that straddles two pages of the backup is stored twice, which is wasteful for
-	// small partitions.
+	// If the average partition has at least minBytesForBlocks bytes, a base backup copies whole SSTable blocks
+	// instead of individual records. A block that straddles two pages of the backup is stored twice, which is
+	// wasteful for small partitions.
 	minBytesForBlocks = 48 << 10
 	// maxRecordsScannedPerPage limits the number of records that one engine scan examines.
 	maxRecordsScannedPerPage = 4096
@@ -35,7 +35,7 @@ const (
 type partitionScanner struct {
 	*archive.Writer
 	store *store.Store
-	// blockBytes limits the size of the table blocks in one page.
+	// blockBytes limits the total size of the SSTable blocks that are copied into one page of a base backup.
 	blockBytes int
 	blocks     []byte
 	// gap is set if the backup fills a gap in the archived log.
@@ -83,7 +83,8 @@ func (m *maintenanceWorker) lowerUploadSizeLimit(failedAtBytes int64) {
 	}
 }
 
-// uploadPartitions adds the task's partitions to s until it has limit bytes, and then finishes the upload.
+// uploadPartitions copies the task's partitions into one upload, and returns the partitions that it copied. It
+// starts no further partition once the upload's size in bytes has reached limit.
 func (m *maintenanceWorker) uploadPartitions(
 	ctx context.Context, s *partitionScanner, place *store.Place, task uploadTask, limit int64,
 ) (ring.Set, error) {
@@ -156,9 +157,9 @@ func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask)
 	}
 }
 
-// scanPartition adds the partition's records to the backup, and returns a timestamp that says what the backup
-// contains. A base backup has every write up to that timestamp. An incremental backup has this node's records after
-// it.
+// scanPartition adds the partition's records to the backup. For a base backup, it returns the timestamp up to which
+// all writes are included. For an incremental backup, it returns the timestamp after which this node's records are
+// included.
 func (s *partitionScanner) scanPartition(place *store.Place, partition int) (horizonTimestamp uint64, _ error) {
 	horizon := s.store.Horizons.ForPartition(partition).Recorded
 	if s.gap != nil {

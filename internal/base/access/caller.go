@@ -127,8 +127,9 @@ func (c *Caller) Narrow(scanPrefix string) (longerPrefix string) {
 	return longer
 }
 
-// NarrowUngrouped is like Narrow, for scans that may skip key groups: it extends even an empty prefix, as far as
-// the caller's read rights allow. ok is false if the caller may read no key with the prefix.
+// NarrowUngrouped makes a scan's prefix as long as possible without excluding any ungrouped key that the caller may
+// read. Unlike Narrow, it also lengthens the empty prefix, so the scan may miss keys in key groups. ok is false if
+// the caller may read no key with the prefix.
 func (c *Caller) NarrowUngrouped(scanPrefix string) (longerPrefix string, ok bool) {
 	r := c.rights()
 	if r == nil {

@@ -8,8 +8,8 @@ const inactivityTimeout = 10 * time.Second
 
 // These constants estimate how long one step of a background job takes. Jobs of lower priority yield for that long.
 const (
-	// transferStepTime is the estimated duration of one step of a data transfer, including the wait for the other
-	// node.
+	// transferStepTime estimates how long a job such as a partition move works between two pauses, including its
+	// wait for the other node.
 	transferStepTime = time.Second
 	// archiveStepTime is the estimated duration of one step of archiving. Low-priority jobs are throttled for this
 	// long after each step. Small uploads are frequent, so a long estimate would throttle those jobs permanently.
@@ -17,8 +17,8 @@ const (
 )
 
 // maxCatchUpPriority limits how long the delivery of missed writes takes priority over tombstone GC and other
-// housekeeping. An overloaded replica may never stop missing writes, and delaying GC makes those writes more
-// expensive to find.
+// housekeeping. An overloaded replica may never stop missing writes, and would then hold up GC forever. That would
+// also slow down anti-entropy, which compares the records written since the GC horizon.
 const maxCatchUpPriority = 2 * time.Minute
 
 // BacklogAges tracks how old each background job's backlog is. The age is the time for which the job has been
@@ -44,9 +44,9 @@ func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, age time.Dura
 
 // SchedulePause records and returns how long the job must pause after working for the given time.
 //
-// The pause is proportional to the time worked, and so can be very long on a slow disk. It ends early if the job's
-// backlog becomes overdue in the meantime, because an overdue job is guaranteed a share of time. It is shortened
-// only as far as that share allows.
+// The pause is proportional to the time worked, and so can be very long on a slow disk. It is normally cut short at
+// the job's deadline, because a late job is entitled to work for a fixed fraction of the time (overdueShare). The
+// cut never gives the job more than that fraction.
 func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) (pauseLength time.Duration) {
 	pause := g.PauseAfter(worked)
 	outranked := job.isHousekeeping() && l.HasPriorityWork(now)

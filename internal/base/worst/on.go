@@ -2,7 +2,8 @@
 
 package worst
 
-// Each variable forces one kind of worst-case answer. off.go documents them.
+// These test switches each force an optimization into its worst case, such as a cache that always misses. off.go
+// documents them.
 var Bounds, Filters, Caches, Slots, Leases, Blankets, Sums, Digests, Latency bool
 
 var switches = map[string]*bool{

@@ -46,7 +46,7 @@ func (e *KeyHistories) NewSessionContext(ctx context.Context) context.Context {
 	return context.WithValue(ctx, contextKey{}, s)
 }
 
-// MergeIntoSession merges e into the session that ctx carries.
+// MergeIntoSession marks all the writes listed in e as seen by the session that ctx carries.
 func (e *KeyHistories) MergeIntoSession(ctx context.Context) {
 	s := FromContext(ctx)
 	for _, k := range e.Keys {

@@ -24,8 +24,8 @@ type hintDelivery struct {
 	hints []store.OutboxEntry
 	// sloppy is set if the message carries sloppy-quorum hints. They are never mixed with ordinary hints.
 	sloppy bool
-	// marks holds the dirty marks in the message, and how often each had been set when the message was sent. A mark
-	// that is set again before the reply arrives must not be deleted, because the owner has missed more writes.
+	// marks maps each dirty mark in the message to its version at the time of sending. If the version has grown
+	// when the reply arrives, the owner has missed more writes, and the mark must not be deleted.
 	marks  map[replica.Mark]uint64
 	worked time.Duration // time spent processing the hints
 	bytes  int           // size of the message
@@ -34,8 +34,8 @@ type hintDelivery struct {
 	// allowance is the adaptive timeout for hints to this owner. The reply updates it.
 	allowance *pace.SlowLinkBackoff
 	answer    cluster.Answer
-	// relayed has an entry for each other owner to which the recipient passes some of these hints on, within its
-	// own data centre.
+	// relayed holds the hints that the recipient is asked to forward within its data centre. There is one entry per
+	// destination.
 	relayed []*hintDelivery
 }
 
@@ -296,8 +296,8 @@ func (h *Hints) deletesForSettledHints(d *hintDelivery, statuses []replica.Statu
 		case status == replica.OK:
 			h.Counts.Delivered.Add(1)
 		case status == replica.Behind, misdirected && !d.sloppy:
-			// The owner will never accept this hint, so delete it. A sloppy-quorum hint that went to the wrong node
-			// is retried instead, because it may be the only copy of its write.
+			// The owner will never accept this hint, so delete it. Invalid and NotOwner do not count as final for a
+			// sloppy-quorum hint, because such a hint may be the only copy of its write.
 			h.Counts.Refused.Add(1)
 		default:
 			retry = true
@@ -328,8 +328,10 @@ const maxInFlightBytes = 4 << 20
 // inFlightMessages tracks the unanswered messages to one owner. They all come from one scan of the stored hints.
 // The next scan starts only when all are answered, so no hint is in flight twice.
 type inFlightMessages struct {
-	window   pace.InFlightWindow
-	step     pace.BackoffLevel // backoff level of the last message's timeout
+	window pace.InFlightWindow
+	// step is the backoff level at which the last message was sent. On a slow link, it reduces the number of
+	// messages that may be in flight.
+	step     pace.BackoffLevel
 	messages int
 	bytes    int
 	// hasDirtyMarks is set while a list of partitions that need anti-entropy is in flight.

@@ -157,9 +157,9 @@ func (c *Clock) TimestampAtNowPlus(offset time.Duration) uint64 {
 // StampAheadOfWallClock returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
 // back to TimestampAtNowPlus.
 //
-// Prefer this method if the clock will be advanced to the result. Just after startup, TimestampAtNowPlus may count
-// from the last timestamp instead of the wall time. Three quick advances with a lead of 10 ms would then put the
-// clock 30 ms ahead.
+// Prefer this method if the result will be used to advance c. Just after startup, TimestampAtNowPlus may take c's
+// highest timestamp to be the current time, so that the leads add up. Three quick advances with a lead of 10 ms
+// would then put c 30 ms ahead.
 func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.PhysicalTime().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
@@ -238,7 +238,7 @@ func (c *Clock) outgoingStampAt(now time.Time) uint64 {
 	if c.oldCeiling > stamp && vclock.StampTime(c.oldCeiling).After(t) {
 		return 0
 	}
-	// This runs for every message, so compute the skew only if there is any.
+	// This runs for every message, so call excessSkewAt only if the last timestamp is in the future.
 	if vclock.StampTime(last).After(t) && c.excessSkewAt(last, wall, t) > 0 {
 		return 0
 	}
