@@ -24,8 +24,8 @@ type Request struct {
 	Deadline time.Time
 	From     string // the sender's address
 	Op       replica.Op
-	// TakesSkeletons is set if the sender accepts read digests that hash only version metadata (see
-	// replica.Record.AsSkeletonDigest).
+	// TakesSkeletons is set if the sender can compare replicas by a hash of a record's version metadata alone. That
+	// is cheaper than hashing the values too (see replica.Record.AsSkeletonDigest).
 	TakesSkeletons bool
 	// TakesWatermarks is set if the sender understands replies that begin with an expiry watermark. The watermark
 	// tells it up to what time TTLs have expired, even if its own clock is behind.
@@ -69,8 +69,8 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	}
 	switch serve, holder := c.handlers[r.Op], c.findDuplicateOfSender(r); {
 	case r.Op != replica.OpTopology && c.View().isOtherCluster(&r.From):
-		// Reject the request. A node of another cluster may send only membership messages, with which a node that
-		// has lost its data finds its old cluster.
+		// Reject requests from nodes of another cluster. Membership messages are exempt, because a node that has
+		// lost its data needs them to find its original cluster.
 		r.Fail(uint8(replica.NotReady), "this node is of another cluster")
 	case holder != "":
 		r.Fail(uint8(replica.Duplicate), holder)
@@ -102,7 +102,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	}
 }
 
-// prefetchKeys prefetches the keys of the incoming requests that will be served directly from memory.
+// prefetchKeys warms the CPU cache for the keys that the incoming requests are about to access.
 func (c *Cluster) prefetchKeys(calls []transport.Preview) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, call := range calls {

@@ -29,9 +29,9 @@ type quorumCall struct {
 	ownerReconnected bool
 }
 
-// wakeIfOwnerReconnectedLocked ends the wait of an undecided call if an owner that it could not reach is connected
-// again. The owners that have not answered may hang, and a retry can use the reconnected owner instead. start is
-// when the call began.
+// wakeIfOwnerReconnectedLocked stops waiting for a quorum if a previously unreachable owner has reconnected. The
+// call can then retry with that owner, rather than wait for others that may hang. It does nothing until the hedge
+// delay has passed since the call's start.
 func (c *quorumCall) wakeIfOwnerReconnectedLocked(answers []ReplyStatus, start, now time.Time) {
 	for i, a := range answers {
 		t := &c.targets[i]

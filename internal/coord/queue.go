@@ -20,8 +20,8 @@ var errNoSharedBallotChosen = errors.New("no ballot that it has shared with othe
 
 const queueShards = 64
 
-// A queueShard holds a queue for each of its keys on which this node's calls need a Paxos ballot. Keys are spread
-// over the shards by token, so that calls on different keys rarely take the same lock.
+// A queueShard maps keys to their queues of local calls that need Paxos. Keys are spread over the shards by token,
+// so that calls on different keys rarely take the same lock.
 type queueShard struct {
 	sync.Mutex
 	byKey map[string]*keyQueue
@@ -70,8 +70,8 @@ type keyQueue struct {
 	usedFirstBatch bool
 }
 
-// keyQueuePool holds zeroed queues. Only a queue that had a single call returns to it, when that call ends. A shared
-// queue and its batches may still be referenced by other calls and by background goroutines.
+// keyQueuePool holds zeroed queues for reuse. A queue is recycled only if a single call has used it. Otherwise
+// other calls and background goroutines may still refer to the queue or its batches.
 var keyQueuePool = sync.Pool{New: func() any { return new(keyQueue) }}
 
 // newBatch returns an empty batch. A queue never returns the same pointer twice, so its batches can be compared by
@@ -135,7 +135,8 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	}
 	c.leaveQueue()
 	if c.ended {
-		// A batch completed the call just before it left the queue, so report its result.
+		// Another goroutine completed the call just as the wait failed. Report the call's result instead of the
+		// error.
 		return true, nil
 	}
 	c.failure.Cause = errQueuedTooLong
@@ -145,11 +146,12 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	return false, c.failure.ErrorWithCause(err)
 }
 
-// nextActiveCallLocked returns the call that takes charge of the queue next: a completed call that is still queued,
-// or else the oldest call. The queue must not be empty.
+// nextActiveCallLocked returns the call that gets the next turn to run Paxos for the queue. That is normally the
+// oldest call. The queue must not be empty.
 //
-// Preferring completed calls delays the next batch until they have all returned. Their callers often write again
-// immediately, and would otherwise just miss the next batch (TestNextBatchAwaitsEndedCalls).
+// Completed calls go first, although they only leave and pass the turn on. This delays the next batch until they
+// have all returned. Their callers often write again immediately, and would otherwise just miss that batch
+// (TestNextBatchAwaitsEndedCalls).
 func (q *keyQueue) nextActiveCallLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
 	return q.calls[max(ended, 0)]
@@ -160,8 +162,8 @@ func (q *keyQueue) setActiveCallLocked(to *strongCall) {
 	to.turn.Set()
 }
 
-// leaveQueue removes the call from its key's queue, if it is queued. If that leaves no call to finish a prepared
-// Paxos ballot, it tells the owners to stop waiting for that ballot.
+// leaveQueue removes the call from its key's queue, if it is queued. The last call to leave also withdraws any
+// prepared Paxos ballot, so that the owners stop waiting for it.
 func (c *strongCall) leaveQueue() {
 	c.leaveMu.Lock()
 	c.shard().Lock()
@@ -188,12 +190,11 @@ func (c *strongCall) leaveAndRecycleQueue() {
 // leaveQueueLocked takes the call out of its key's queue. If nobody is left to finish the current batch (the calls'
 // shared Paxos proposal), it returns that batch.
 //
-// If the call's write is in an unsent batch, the caller is told that nothing was applied (rule: known-outcome).
-// Later calls may have built on that write, so the whole batch is cancelled and they start over
-// (TestSimDeclineRestsOnWhatIsChosen).
-//
-// On a busy key this could cancel every batch. The batch after a cancelled batch is therefore sent anyway, and a
-// call that leaves it gets an unknown outcome (TestSimBusyKeyRecoversFromAPause).
+// The call may leave while its write is in an unsent batch. There are two cases:
+//   - Normally the call reports that nothing was applied (rule: known-outcome). Later calls may have built on its
+//     write, so the whole batch is cancelled and they start over (TestSimDeclineRestsOnWhatIsChosen).
+//   - If the previous batch was cancelled, this batch is sent anyway, and the call reports an unknown outcome.
+//     Otherwise a busy key might never make progress (TestSimBusyKeyRecoversFromAPause).
 func (c *strongCall) leaveQueueLocked() (abandoned *paxosBatch) {
 	q := c.queue
 	if q == nil {

@@ -77,19 +77,19 @@ type promiseEntry struct {
 	// ballot, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
 	prepareID          uint64
-	// sentFingerprint identifies the record that this owner returned with its latest promise. The fingerprint is
-	// valid only if sameSentToAll is set, which means that every proposer with an unfinished ballot received that
-	// same record.
+	// sentFingerprint identifies the record that this owner sent in reply to the latest prepare. It is valid only
+	// if sameSentToAll is set.
 	sentFingerprint vclock.Dot
-	sameSentToAll   bool
+	// sameSentToAll is set if all proposers with unfinished ballots received the same record from this owner.
+	sameSentToAll bool
 	// sentAsExpired is set if every proposer with an unfinished ballot was told that the key's value has expired.
 	// None of those proposers will then extend the TTL.
 	sentAsExpired bool
 	// readPending is set from the moment a ballot is promised until the owner has read the record to send with that
 	// promise.
 	readPending bool
-	// storedBallot is the highest ballot for which this owner is known to have stored a readable record of the key.
-	// It needs no lock.
+	// storedBallot is the highest ballot whose proposed value is known to have become readable at this owner. It
+	// needs no lock.
 	storedBallot atomic.Uint64
 
 	leasedUntil time.Time     // zero if the key is not leased
@@ -137,14 +137,15 @@ func tokenRangeIndex(token uint64) uint64 {
 	return token >> (64 - rangeBits)
 }
 
-// lockShard locks the shard of a token, and returns the first entry of that token, or nil.
+// lockShard locks the promises of the keys that hash to token. It returns the head of their linked list, or nil if
+// there are none, and the mutex that the caller must unlock.
 func (a *Acceptor) lockShard(token uint64) (first *promiseEntry, mu *sync.Mutex) {
 	s := &a.shards[token>>(64-shardBits)]
 	s.Lock()
 	return s.entries[token], &s.Mutex
 }
 
-// find returns the entry of a key among those of its token, or nil.
+// find returns the entry for key in the linked list that starts at e, or nil.
 func (e *promiseEntry) find(key string) *promiseEntry {
 	for e != nil && e.key != key {
 		e = e.next
@@ -297,7 +298,7 @@ func readResultFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 // isRangePromiseObsolete reports whether ballots up to rangePromise can no longer overwrite the record r.
 // rangePromise is the ballot that was promised for a whole token range after a crash or partition move.
 //
-// As a shortcut that saves ordinary causal writes a Paxos round, the result is also true for a causal record that:
+// Ordinary causal writes should not need a Paxos round, so the result is also true for a causal record that:
 //   - is newer than rangePromise,
 //   - has no Paxos write in its history, and
 //   - has no tombstone. An old ballot could bring a deleted value back as a sibling of its tombstone.
@@ -392,9 +393,9 @@ func (a *Acceptor) MayForgottenBallotOverwrite(token uint64, r *replica.Record, 
 	case HasValueProposedByPaxos(r):
 		return !isRangePromiseObsolete(rangePromise, r, gcHorizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
-		// r was written at a consistency level below a majority, so a concurrent ballot is allowed to undo it.
-		// Returning true would make the reader commit r through Paxos, which could overwrite newer writes that only
-		// a minority holds.
+		// r was written at a consistency level below a majority, so it needs no protection from a concurrent
+		// ballot. Protecting it would even do harm: the reader would rewrite r through Paxos, and could thereby
+		// overwrite a newer write that only a minority holds.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.MaxLostPromise()), r, gcHorizon)
@@ -412,10 +413,11 @@ func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 	return a.size.Load() == 0 && a.maxRangePromise.Load() < stamp
 }
 
-// VoteOnWrite checks a client write against this owner's Paxos promises. It returns 0 if the owner may acknowledge the
-// write, and otherwise the higher ballot that it has promised. The promises of all keys with this token count. If
-// the write is a proposal of the promised ballot or a higher one, VoteOnWrite also ends the lease, which lets the next
-// waiting proposer proceed.
+// VoteOnWrite checks a client write against this owner's Paxos promises. It returns 0 if the owner may acknowledge
+// the write, and otherwise the higher ballot that the owner has promised. Keys with the same token are treated as
+// one key.
+//
+// A Paxos write at or above the promised ballot also ends the key's lease, so that the next proposer can proceed.
 //
 // Call VoteOnWrite only after the write has become readable. Otherwise a prepare could arrive after the vote and still
 // miss the write.
@@ -478,9 +480,8 @@ type ReadUncertainty struct {
 	// crash or partition move, an owner does not know which keys have promises. It therefore treats one ballot, the
 	// range promise, as promised for a whole range of keys.
 	UnderRangePromise bool
-	// Missed is set if the record could still be overwritten under a promise that this owner has forgotten. If that
-	// promise was made before the record arrived, its proposer never saw the record and may write an older value
-	// back.
+	// Missed is set if this owner may have promised a ballot before the record arrived, and has since forgotten the
+	// promise. That ballot's proposer never saw the record, and could still replace it with an older value.
 	Missed bool
 	// LeaseExpired is set if a proposer has read the record but did not finish within its lease. The proposer may
 	// have crashed after sending a new value to other owners, where a later read could find that value.
@@ -493,8 +494,11 @@ type ReadUncertainty struct {
 // Any reports whether there is any reason why a ballot might undo the read's result.
 func (d ReadUncertainty) Any() bool { return d != ReadUncertainty{} }
 
-// AssessReadUncertainty returns the reasons why a ballot might undo r, the record that was just read for key. horizon
-// is the tombstone GC horizon of that read, and sweepCount is the result of PromiseSweepCount before the read.
+// AssessReadUncertainty returns the reasons why a ballot might undo r, the record that was just read for key.
+// horizon is the tombstone GC horizon of that read.
+//
+// The caller must get sweepCount from PromiseSweepCount before the read. A change in the count shows that promises
+// may have been dropped during the read.
 func (a *Acceptor) AssessReadUncertainty(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d ReadUncertainty) {
 	if a.AllPromisesBelow(horizon + 1) {
 		return ReadUncertainty{PromiseDropped: sweepCount != a.sweepCount.Load()}
@@ -503,9 +507,9 @@ func (a *Acceptor) AssessReadUncertainty(sweepCount, token uint64, key []byte, r
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allProposersHaveSeen(r, horizon)
-			// Check that the only unfinished ballot belongs to a proposer whose lease is still running. The
-			// previous ballot must be checked too, because its promise applies again if the current ballot is
-			// withdrawn.
+			// A proposer without a lease may have crashed halfway through its write. To rule that out, the current
+			// ballot must still have its lease, and the ballot before it must be finished. The earlier promise
+			// matters because it applies again if the current ballot is withdrawn.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)
 			d.LeaseExpired = !d.Contested && !held && defences.Lapsed
 		}
@@ -620,8 +624,8 @@ func (a *Acceptor) Promises() (fulfilled, others []Promise) {
 	fulfilled = make([]Promise, 0, a.PromiseAndWaiterCount())
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
 		p := Promise{e.key, token, e.ballot}
-		// Put promises with a lease in the sorted list. Forgetting such a promise wakes its waiters, and waking
-		// them in random map order would make simulations irreproducible.
+		// A promise with a lease always goes into the result others, because that list is sorted. Forgetting such a
+		// promise wakes its waiters, and waking them in random map order would make simulations irreproducible.
 		if e.ballot != 0 && e.ballot == e.storedBallot.Load() && e.leasedUntil.IsZero() {
 			fulfilled = append(fulfilled, p)
 		} else {
@@ -677,9 +681,10 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 // ForgetPromises drops the given per-key promises, unless they have changed in the meantime. Each promise must be
 // obsolete, or be covered by an equal or higher promise for its whole token range.
 //
-// The caller must first wait until VoteOnWrite has checked all writes that are already stored. Otherwise a write at
-// timestamp 15 could be stored while ballot 20 is promised, and be acknowledged once the promise is gone. A write
-// at 15 that arrives later is still rejected, because the stored record or the range promise is newer.
+// The caller must first wait until VoteOnWrite has checked all writes that are already stored. Otherwise the owner
+// could break a promise: it promises ballot 20, stores a write with timestamp 15, forgets the promise, and then
+// acknowledges the write. If the same write arrives after ForgetPromises, it is safely rejected, because the stored
+// record or the range promise is newer.
 func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 	a.sweepCount.Add(1)
 	for _, p := range promises {
@@ -690,7 +695,8 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 			a.endLeaseLocked(now, e)
 			a.removeEntryLocked(first, p.Token, e)
 			if invariants.Enabled && a.PromisedBallotForRange(p.Token) < p.Ballot {
-				// The promise is no longer binding, so remove it from the copy that the invariant checks keep.
+				// The assertions keep their own list of promises. Remove this promise there too, since it is no
+				// longer binding.
 				a.dropPromisesFromAssertionsLocked(p.Token, func(promise promiseForAssertions, _ uint64) bool {
 					return promise.key == p.Key
 				})

@@ -15,16 +15,18 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file keeps a last-writer-wins write from being applied twice (rule: plain-once). By the time a delayed write
-// reaches one owner, it may already have taken effect at the others and been overwritten. The coordinator must not
-// answer this owner's rejection with a retry. The stored record may no longer show what happened, so each owner
-// remembers for a while which writes were visible to reads, or were read by a Paxos write.
-
-// A WriteVisibility says whether a rejected write was ever visible at an owner. A write also counts as visible if
-// the owner has stored a Paxos write that read it.
+// This file keeps a last-writer-wins write from being applied twice (rule: plain-once).
 //
-// The value is sent in the low bits of the rejection's timestamp. The nonzero values start at 101, because release
-// 0.3.0 may send small, unrelated numbers in those bits.
+// A coordinator normally retries a rejected write with a higher timestamp. But by the time one owner rejects a
+// delayed write, the write may have taken effect at the other owners and been overwritten. A retry would apply it
+// again. The stored record may no longer show what happened, so each owner remembers for a while which writes were
+// visible to reads, or were read by a Paxos write.
+
+// A WriteVisibility says whether readers of an owner could have seen a write that the owner rejects. Seeing a Paxos
+// value computed from the write counts too.
+//
+// A rejection is sent as a dot, whose timestamp carries the WriteVisibility in its low bits. The nonzero values
+// start at 101, because release 0.3.0 may send small, unrelated numbers in those bits.
 type WriteVisibility uint8
 
 const (
@@ -42,14 +44,15 @@ const (
 	SupersededUnseen WriteVisibility = 103
 )
 
-// encodeRejection packs an owner's rejection of a write into a dot. The dot's timestamp is a Paxos ballot at or
-// above stamp, with status in its low bits.
+// encodeRejection returns the dot that an owner sends to reject a write. The dot tells the coordinator two things:
+//   - A retry must exceed its timestamp, which is a Paxos ballot at or above stamp.
+//   - The timestamp's low bits hold status, which says whether readers could have seen the write.
 func encodeRejection(stamp uint64, status WriteVisibility) (rejection vclock.Dot) {
 	return WriteIDForBallot(BallotAbove(stamp-1, 0) + uint64(status))
 }
 
-// DecodeWriteVisibility decodes, from the dot with which an owner rejected a write, whether that write was ever
-// visible at the owner.
+// DecodeWriteVisibility returns whether readers could have seen a rejected write, according to the owner's
+// rejection.
 func DecodeWriteVisibility(rejection vclock.Dot) WriteVisibility {
 	if status := WriteVisibility(rejection.Stamp % stampsPerBallot); rejection.Strong() && WasVisible <= status && status <= SupersededUnseen {
 		return status
@@ -61,8 +64,9 @@ func DecodeWriteVisibility(rejection vclock.Dot) WriteVisibility {
 // forgotten only when both are overwritten. A lookup detects when it may have forgotten a write.
 type writeHistory [1 << historySlotBits]writeHistorySlot
 
-// A writeHistorySlot holds the hash of its latest write and the highest timestamp of all its writes. The hash is
-// needed because different writes can have the same timestamp.
+// A writeHistorySlot is one cell of a writeHistory, and is shared by many writes. hash identifies the write that
+// was added last, since timestamps are not unique. stamp is the highest timestamp added so far, so a write with a
+// higher timestamp was certainly never added.
 type writeHistorySlot struct{ hash, stamp atomic.Uint64 }
 
 const historySlotBits = 13
@@ -180,27 +184,30 @@ func (a *Acceptor) MarkParentWrite(token uint64, parent vclock.Dot) {
 	}
 }
 
-// MarkWriteReceivedIndirectly records that the given write reached this owner indirectly, through repair or as a sibling of
-// another write. It must be called when the write becomes readable.
+// MarkWriteReceivedIndirectly records that this owner got a copy of the given write through repair, or inside the
+// record of another write. It must be called when the copy becomes readable.
 //
-// The same write may still arrive directly from its coordinator. The owner then acknowledges a last-writer-wins
-// write, unless a higher ballot was already promised when the indirect copy arrived.
+// The original may still arrive from its coordinator. If it is a last-writer-wins write, the owner acknowledges it,
+// unless a higher ballot was already promised when the copy arrived.
 func (a *Acceptor) MarkWriteReceivedIndirectly(token uint64, writeID vclock.Dot) {
 	if writeID.Strong() || a.VoteOnWrite(token, writeID, nil) == 0 {
 		a.repairedWrites.add(token, writeID)
 	} else {
-		// The owner has promised a higher ballot, and cannot vote for the write. Record the write as visible
-		// anyway, because reads can return its value if that ballot is withdrawn.
+		// The owner cannot acknowledge the write, because it has promised a higher ballot. But the write is stored,
+		// and reads can return it if the ballot's proposer gives up. Remember that, so that the write is not
+		// retried.
 		a.parentWrites.add(token, writeID)
 	}
 }
 
-// VoteOrReject decides whether the owner acknowledges the given client write, which it has just stored. newer
-// identifies a newer local write to the key, or is zero.
+// VoteOrReject decides whether the owner acknowledges the given client write. Owners store a write before they vote
+// on it, so a rejection does not undo the write. newer identifies a newer local write to the key, or is zero.
 //
-// A zero result acknowledges the write. Any other result rejects it, and a retry must use a higher timestamp than the
-// result. If the result is a Paxos ballot, the coordinator must first check whether a Paxos write has already read
-// the rejected write.
+// The result is one of:
+//   - Zero: the write is acknowledged.
+//   - newer: the write is rejected. A retry needs a higher timestamp than the result.
+//   - A Paxos ballot: the write is rejected likewise. Before a retry, the coordinator must also check whether a
+//     Paxos write has already read the rejected write.
 func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now func() time.Time) (rejection vclock.Dot) {
 	var promisesBeforeVote map[promiseForAssertions]uint64
 	if invariants.Enabled {
@@ -249,15 +256,7 @@ func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now fun
 }
 
 // A writeConflict is what an owner knows about an incoming write that conflicts with a Paxos promise or a newer
-// write. The first matching row gives the owner's response:
-//
-//	situation                              response
-//	it is a Paxos write                    reject: SupersededUnseen or NeverVisible
-//	the owner voted for it earlier         vote again; if Paxos may have read it, reject: WasVisible
-//	it is the newest, or Paxos read it     reject: WasVisible
-//	the owner may have restarted since     reject: VisibilityUnknown
-//	there is no higher ballot              reject with the dot of the newer write
-//	otherwise                              reject: NeverVisible, or VisibilityUnknown if unsure
+// write. From these facts, chooseResponse decides whether to acknowledge or reject the write.
 type writeConflict struct {
 	isPaxosWrite     bool // the incoming write is the accept phase of a Paxos ballot
 	superseded       bool // the owner holds a newer write
@@ -290,8 +289,9 @@ const (
 // B and C therefore answer WasVisible. TestObjectionDecision covers each case below.
 func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	if f.isPaxosWrite {
-		// If no reader can have seen the rejected value at this owner, say so, because the proposer can then retry
-		// safely. The proposer has no other way to find out once a newer put has erased the Paxos header.
+		// Tell the proposer if nobody can have read its value at this owner. It needs to know that to retry without
+		// applying the change twice. It cannot find out from the stored record, because a newer put erases the list
+		// of applied ballots.
 		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == NeverVisible
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
@@ -308,8 +308,8 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 		// The write had no conflict when it first arrived, so the owner's vote still stands.
 		return repeatVote, NeverVisible
 	case !f.superseded:
-		// Only a Paxos promise blocks the write, which is still the newest record here. Warn the coordinator that
-		// reads may return it, as they will if the promise is withdrawn.
+		// The owner rejects the write only because it has promised a higher ballot. The write is nevertheless
+		// stored as the key's newest record, and reads will return it if the ballot's proposer gives up.
 		return rejectWithBallot, WasVisible
 	case f.seenByPaxos == WasVisible:
 		// This owner already stores a Paxos value that was computed from the incoming write, so the write has taken
@@ -326,9 +326,9 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 		// write.
 		return rejectWithBallot, VisibilityUnknown
 	}
-	// No reader saw the write at this owner, but a Paxos write could have read it at another owner. Answer
-	// NeverVisible if this owner has stored no value computed from the write, and VisibilityUnknown if it no longer
-	// knows.
+	// Nobody read the write itself at this owner, but the owner may have stored a Paxos value computed from it. At
+	// this point f.seenByPaxos is NeverVisible if the owner has stored no such value, and VisibilityUnknown if it
+	// cannot tell.
 	return rejectWithBallot, f.seenByPaxos
 }
 

@@ -55,8 +55,8 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 	}
 }
 
-// tokensWithLocalRecords returns those of the tokens at which this node has a record. A delete for any other token
-// would free no space. If time runs out, it ends the session's token range at the last token that it checked.
+// tokensWithLocalRecords returns the tokens for which this node has a record. A delete for any other token would
+// free no space. If time runs out, it lowers x.Hi so that the exchange covers only the tokens checked so far.
 func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (present []uint64, err error) {
 	timer := throttlePauseTimer{resumedAt: run.Now()}
 	until := x.workDeadline()

@@ -79,7 +79,8 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 }
 
 // PruneBackups removes old incremental backups. keep is the number to retain, counting back from the given backup.
-// Newer backups are neither removed nor counted, because they may belong to a backup job that will still fail.
+// Newer backups are neither removed nor counted. They may be part of a cluster-wide backup that is still running
+// and could fail on another member.
 func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc IncrementalBackupResult, err error) {
 	backup = path.Clean(backup)
 	fsys := s.cfg.FS
@@ -130,8 +131,8 @@ func pruneBackupSeries(fsys vfs.FS, all []series.Backup, keep int, inc *Incremen
 	}
 	for i := len(all) - 1; i >= keep; i-- {
 		if i == best || !series.IsStillBackup(fsys, all[i].Dir) {
-			// Keep the newest complete backup. Also keep a directory that an operator has renamed or started as a
-			// node since the list was made, which may be hours ago.
+			// Keep the newest complete backup. Also skip a directory that is no longer a backup. The list may be
+			// hours old, and an operator may since have renamed the directory or started a node in it.
 			continue
 		}
 		if err := renameForDeletion(fsys, all[i].Dir); err != nil {
@@ -143,8 +144,8 @@ func pruneBackupSeries(fsys vfs.FS, all []series.Backup, keep int, inc *Incremen
 	inc.Warnings = append(inc.Warnings, deleteDiscardedBackups(fsys, path.Dir(all[0].Dir))...)
 }
 
-// checkBackupSeriesDir returns an error if dir is unsuitable for a backup series, because the series would be confused with
-// a node or with other backups.
+// checkBackupSeriesDir checks that dir can hold a series of incremental backups. A series needs a directory of its
+// own, apart from a node's data and from other backups.
 func checkBackupSeriesDir(fsys vfs.FS, dir string) error {
 	if err := checkOutsideEngineDir(fsys, dir); err != nil {
 		return err

@@ -103,7 +103,7 @@ func (pl *Place) Alone() (isOnlyMember bool) {
 
 // hasMissedNodeJoins reports whether this node's directory is an old copy from before other nodes joined. Suppose
 // that the node is the only member in epoch 5 (pl), and now learns of epoch 7 (next). Only this node can have
-// created epoch 6, so an up-to-date directory would contain that epoch.
+// created epoch 6. The directory lacks that epoch, so it must have been copied earlier.
 func (pl *Place) hasMissedNodeJoins(next *Place) bool {
 	return pl.Alone() && next.Number > pl.Number+1
 }
@@ -300,9 +300,9 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, protocolState []byte)
 // protocol, and makes the last epoch current. It calls publish before any write is accepted or any tombstone GC
 // horizon advances in that epoch.
 //
-// It resets the GC horizon of a partition that starts moving to this node, or that a node takes over by joining an
-// empty cluster. A horizon relies on every owner's promise to reject older writes, and the new owner has made no
-// such promise.
+// A GC horizon relies on every owner's promise to reject older writes, and a new owner has made no such promise.
+// InstallEpochs therefore resets a partition's horizon in two cases: the partition starts moving to this node, or a
+// node takes it over by joining an empty cluster.
 //
 // Invariant: every write accepted in an earlier epoch is visible to snapshots before this node answers any request
 // in the new epoch.
@@ -343,8 +343,9 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, protocolState []byte, pu
 			s.Horizons.alone.idle.Store(0)
 		}
 		if old.hasMissedNodeJoins(place) {
-			// This directory is an outdated copy, so reset its tombstone GC horizons. A key that is absent below
-			// the horizon counts as deleted, which would be wrong for the writes that the copy has missed.
+			// This directory is an outdated copy, so reset its tombstone GC horizons. A horizon claims that the
+			// node has received all older writes, so the writes that the copy has missed would be mistaken for
+			// deleted data.
 			reset = old.Owned
 		}
 	} else if old != nil {

@@ -32,8 +32,8 @@ const (
 // A MembershipConflict records that this node bootstrapped its own cluster by mistake. It was started with an empty
 // directory, but another cluster lists it as a member.
 type MembershipConflict struct {
-	ID    string          // the node's ID in the other cluster
-	Epoch *topology.Epoch // an epoch of the other cluster
+	ID    string          // the node's ID in the cluster that it originally belonged to
+	Epoch *topology.Epoch // an epoch of the node's original cluster
 }
 
 // MembershipConflictPath returns the path of the file that records that another cluster lists this node as a member.
@@ -143,8 +143,8 @@ func (s *Store) prepareDirForOldData(oldDataDir string, epochToJoin *topology.Ep
 func (s *Store) deleteDataOfEarlierRejoin(oldDataDir, currentColdDir string) error {
 	fsys := s.cfg.FS
 	if _, err := fsys.Stat(DataDir(oldDataDir)); errors.Is(err, fs.ErrNotExist) {
-		// The old data is not here, perhaps because an operator has moved it elsewhere to preserve it. Keep its
-		// tables on cold storage, which the moved directory would still need.
+		// The old data directory is gone, but an operator may have moved it elsewhere to preserve it. It would then
+		// still need its tables on cold storage, so do not delete them.
 		return nil
 	}
 	cold, _ := readFile(fsys, path.Join(oldDataDir, coldDirFileName))

@@ -48,8 +48,9 @@ type writesMissingFromCache struct {
 	mustRead bool
 }
 
-// markKeyDirtyLocked handles an owner's report that key has changed. It schedules a read, unless the cache
-// already has all the writes in history. A nil history forces the read.
+// markKeyDirtyLocked handles an owner's report that key has changed. The history argument is the version that the
+// owner reported. The key is read again, unless the cache already includes that version. A nil history forces the
+// read.
 func (wc *watchCache) markKeyDirtyLocked(key string, history *vclock.History, earliestWriteTime, now monotonicTime) {
 	e := wc.entries.find(key)
 	if e == nil {
@@ -74,8 +75,8 @@ func (wc *watchCache) addEntryLocked(key string, fromScan bool) *cacheEntry {
 	return e
 }
 
-// markDirtyLocked marks the cached key e as outdated and schedules a read, unless the cache already has all the
-// writes in history. A nil history forces the read.
+// markDirtyLocked marks the cached key e as outdated and schedules a read. The history argument is the key's
+// version at an owner. If the cache already includes that version, e is not marked. A nil history forces the read.
 func (wc *watchCache) markDirtyLocked(e *cacheEntry, history *vclock.History, earliestWriteTime, now monotonicTime) {
 	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {
@@ -154,9 +155,11 @@ func (wc *watchCache) readQueuedKeys() {
 }
 
 // timeForEvaluatingTTLs returns the time against which to check the TTLs in r. Normally that is when the read
-// began. If a sibling was written during the read, the sibling's write time is used, capped at the current time.
-// Otherwise, if value A expired during the read and B was written afterwards, the watch would show A and B
-// together.
+// began.
+//
+// Suppose, however, that value A expires during the read, and its sibling B is written just afterwards. Using the
+// start of the read would show A and B together, although they never coexisted. So if a sibling was written during
+// the read, the result is its write time, capped at the current time.
 func (h *Hub) timeForEvaluatingTTLs(r *replica.Record, began time.Time) time.Time {
 	if !r.Causal {
 		return began

@@ -268,11 +268,11 @@ func (r *BucketClient) list(ctx context.Context, stopAtName string) (all []strin
 	return all, nil
 }
 
-// findListingUpperBound returns an object name that sorts after everything now in the bucket. Without such a
-// limit, a listing would never end while log segments arrive faster than they are listed.
+// findListingUpperBound returns an object name that sorts after everything now in the bucket, or "" if it finds
+// none. Without such a limit, a listing would never end while log segments arrive faster than they are listed.
 //
-// Segment names sort by time, so the result is lastName with its time advanced by lookahead. If the bucket has
-// objects even beyond that name, the result is "".
+// Segment names sort by time. The function takes the last name listed so far, adds lookahead to its time, and
+// checks that no object sorts after the result.
 func (r *BucketClient) findListingUpperBound(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
 	n, ok := ParseName(lastName)
 	if !ok || n.Kind != LogSegment {

@@ -66,9 +66,9 @@ func (h *History) logCompleteUntil(ch *logSegmentChain, assumed idleNodeAssumpti
 	return last.Through
 }
 
-// coverageStartTimes holds the times from which the archive has one node's data. From the time in the field held,
-// it has everything on the node's disk. From the time in the field logged, it has the node's writes since the
-// partition's owners last changed.
+// coverageStartTimes says from when one node's data can be restored from the archive:
+//   - held is the earliest time for which the archive has everything on the node's disk.
+//   - logged is the earliest time for which it has all of the node's writes since the partition's owners changed.
 //
 // Both are Unix milliseconds, or the constant never if there is no such time.
 type coverageStartTimes struct{ held, logged int64 }
@@ -86,8 +86,8 @@ func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 	for _, ch := range c.history.chains[uid] {
 		from := coverageStartTimes{held: c.nodeRestorableSince(ch, t, b), logged: never}
 
-		// A gapless log that began before this change of owners contains all of the node's writes since the change.
-		// But a node that is rolled back can go through the same change twice, and only the first time counts:
+		// If the log began before the owners changed, it contains all of the node's writes since the change. That
+		// is not true if an earlier log shows the same change, because the node was then rolled back:
 		//
 		//   1. Node A's directory is copied. The owners change, and A acknowledges a write that it does not upload.
 		//   2. A is restarted from the copy, and begins a new log in the epoch before the change.
@@ -104,8 +104,8 @@ func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 
 		through := c.history.logCompleteUntil(ch, assumed)
 		if ch.timeNodeEnteredEpoch(t.next) < never {
-			// These log segments reach the next change of owners, so they include the node's last write under the
-			// old owners. Later gaps in the log cannot lose any of the writes from before that change.
+			// The log continues past the end of the interval t, so it includes the node's last write in t. The
+			// writes of t therefore stay restorable forever, even if the log has gaps later.
 			through = never
 		}
 		held = union(held, spanBetween(from.held, through))
@@ -123,8 +123,8 @@ func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 // If there is no such time, it returns infinity (the constant never).
 func (c *partitionSetCoverage) nodeRestorableSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) (unixMillis int64) {
 	since := int64(never)
-	// The base backup has every write up to its horizon. If these log segments show the node as an owner before
-	// that time, none of its writes falls between the backup and the log.
+	// The base backup has every write up to the time b.horizon. If the node was already an owner and logging before
+	// that time, the backup and the log overlap, and together contain all of the node's writes.
 	if ch.timeNodeEnteredEpoch(t.first) < TimestampToMillis(b.horizon) {
 		since = ch.first.From
 	}
@@ -147,8 +147,8 @@ func (c *partitionSetCoverage) nodeRestorableSince(ch *logSegmentChain, t *owner
 	return since
 }
 
-// coverageStartWithGapsFilled returns the times from which a node's data can be rebuilt again after a gap in its
-// archived log. An incremental backup that fills the gap can make these times earlier. The parameters are:
+// coverageStartWithGapsFilled returns when a node's data becomes restorable again after a gap in its archived log.
+// That can be sooner if an incremental backup contains the changes made during the gap. The parameters are:
 //   - from: the times to return if no backup fills the gap.
 //   - ch: the log segments that follow the gap.
 //   - earlier: this function's results for the node's previous chains of log segments.
@@ -170,9 +170,9 @@ func (c *partitionSetCoverage) coverageStartWithGapsFilled(
 		}
 		for i, before := range earlier {
 			if chains[i].reachesStartOfIncrementalBackup(incremental) {
-				// The archive has all of the node's writes once two things hold: the log before the gap is
-				// complete, and the incremental backup that fills the gap has finished. Keep the earliest such
-				// time.
+				// This backup fills the gap. The node's data is restorable once the backup has finished and the
+				// data from before the gap is restorable too. If several backups fill the gap, use the one that
+				// gives the earliest time.
 				from.held = min(from.held, max(before.held, incremental.Through))
 				from.logged = min(from.logged, max(before.logged, incremental.Through))
 			}

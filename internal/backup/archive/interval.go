@@ -16,7 +16,8 @@ type ownershipInterval struct {
 	first, next uint64
 	// epoch is the topology of one of the interval's epochs.
 	epoch *topology.Epoch
-	// began is when the first node reached or passed this interval's first epoch, according to the archived logs.
+	// began is when the interval started: the earliest time at which an archived log shows a node in this interval
+	// or a later one.
 	began int64
 	// followsPrevious is set if this set of owners is known to have taken over directly from the previous one.
 	// Otherwise the archive may have missed a change of owners in between.
@@ -92,7 +93,7 @@ func (c *partitionSetCoverage) spansOfDefiniteOwnership(intervalIndex int, assum
 // t is the period of the move.
 //
 // For example, suppose that the logs of two of the three new owners show the move still running at time 30. The
-// third is no majority, so until 30 the new owners cannot have acknowledged a write on their own.
+// remaining owner cannot form a quorum alone, so until 30 no write was acknowledged without the old owners.
 func (c *partitionSetCoverage) spansBeforeTakeover(t *ownershipInterval, assumed idleNodeAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {

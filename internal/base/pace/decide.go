@@ -62,11 +62,11 @@ const (
 	// machine with few cores, calls queue for a core long before all cores are busy.
 	minHousekeepingReserve = 0.5
 	// idleFactor converts idle CPU into running time for a background job: the job's share of time is idleFactor
-	// times the number of idle cores. With a factor of 2, background work settles at two thirds of the spare CPU,
-	// and one third stays idle.
+	// times the number of idle cores. The job's own work reduces that number, so it settles at using twice as much
+	// CPU as it leaves idle, or two thirds of the spare CPU.
 	idleFactor = 2
-	// repairIdleFactor replaces idleFactor for the jobs that restore a replica's missing data. They also use the
-	// reserved cores.
+	// A job that restores a replica's missing data gets a share of time of repairIdleFactor times the number of
+	// idle cores. Unlike other jobs, it leaves no cores in reserve for application calls.
 	repairIdleFactor = 3
 	// maxWriteDelay is the WAL latency at which the disk counts as saturated. From there on, even overdue
 	// background jobs may use only spare disk bandwidth. Otherwise application writes would time out and create

@@ -1,5 +1,6 @@
-// Package usage adds up keys and bytes by prefix, and finds the largest keys and groups, in bounded memory. Members
-// count their records in a Tally and send it as a QueryResult, and Collect merges the results into a report.
+// Package usage adds up keys and bytes by prefix, in bounded memory. It also finds the largest keys and key groups
+// (see kvstore.Group). Members count their records in a Tally and send it as a QueryResult, and Collect merges the
+// results into a report.
 package usage
 
 import (
@@ -22,8 +23,9 @@ const (
 	// prefix counts as its length plus prefixOverhead.
 	maxPrefixBytes = 384 << 10
 	prefixOverhead = 64
-	// maxExactPrefixBytes limits the memory for per-prefix totals in an exact count, and allows about 100,000
-	// prefixes. Only the caller that merges all pages of the count holds that many.
+	// maxExactPrefixBytes limits the memory for per-prefix totals when all keys are counted rather than sampled. It
+	// allows about 100,000 prefixes. Members send their totals in smaller pages, so only the merged result can
+	// reach this limit.
 	maxExactPrefixBytes = 8 << 20
 	// An exact count of keys is returned in pages. A member ends a page once its per-prefix totals use more than
 	// partPrefixBytes of memory.
@@ -53,7 +55,7 @@ type KeyGroupSize struct {
 	Range uint32
 }
 
-// NewTally returns a Tally of the keys and groups that q selects.
+// NewTally returns an empty Tally that counts the keys under q.Prefix.
 func NewTally(q Query) *Tally {
 	t := &Tally{keyPrefix: string(q.Prefix), prefixes: map[report.Text]*report.Size{}, prefixLimit: maxPrefixBytes}
 	if q.Exact {
@@ -62,8 +64,9 @@ func NewTally(q Query) *Tally {
 	return t
 }
 
-// IsPageFull reports whether the per-prefix totals use so much memory that an exact count should return its current
-// page of results. Evicting a prefix instead would make its total too low if more of its keys follow.
+// IsPageFull reports whether a member should stop counting and send its totals so far, because they use too much
+// memory. An exact count cannot free memory by dropping a prefix: if more keys with that prefix followed, its total
+// would be too low.
 func (t *Tally) IsPageFull() bool { return t.prefixBytes > partPrefixBytes }
 
 func addSize(sum *report.Size, s report.Size) {
@@ -154,8 +157,8 @@ func keepLargest(rows []report.NamedSize) []report.NamedSize {
 }
 
 func (t *Tally) addGroup(g KeyGroupSize) {
-	// Look for an existing entry for the group. Keys arrive in token order, so only the last entries, which have
-	// the same token range, can match.
+	// Look for an existing entry for this key group. Its keys share the high bits of their tokens (g.Range), and
+	// keys arrive in token order, so only the end of the list needs to be searched.
 	text := g.Group[:min(len(g.Group), report.MaxNameBytes)]
 	for i := len(t.groups) - 1; i >= 0 && t.groups[i].Range == g.Range; i-- {
 		if t.groups[i].Group == text {
@@ -170,8 +173,8 @@ func (t *Tally) addGroup(g KeyGroupSize) {
 	t.groups = append(t.groups, g)
 }
 
-// mergeAndTrimGroups merges duplicate entries, and then keeps only the largest groups, up to limit. It also keeps the first
-// and last group, which may have been counted only in part.
+// mergeAndTrimGroups adds up the entries that belong to the same key group, and keeps only the largest key groups,
+// up to limit. It also keeps those at both ends of the scanned range, which may have more keys outside the range.
 func (t *Tally) mergeAndTrimGroups(limit int) {
 	type keyGroupID struct {
 		text  report.Text

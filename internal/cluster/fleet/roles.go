@@ -16,8 +16,8 @@ import (
 const urgentReplaceAfter = 3 * time.Second
 
 // successorTimeout is how long a standby may be unreachable by a majority while it takes over a stopping owner's
-// data. After that, another standby is chosen. One missed poll must not be enough: switching restarts the transfer,
-// and the owner may have to exit before a second transfer ends.
+// data. After that, another standby is chosen. The timeout tolerates a brief stall, because a new standby must
+// start the transfer over, and the owner may have to exit before it ends.
 const successorTimeout = time.Second
 
 // A rolePlanner holds the inputs and the partial result of one PlanRoles call.
@@ -100,7 +100,8 @@ func (p *rolePlanner) recordShutdownStates() {
 }
 
 // reinstateReturnedOwners restores the role of owners that were declared lost but are running again, because their
-// data may still be needed. It skips owners that an operator removed, which have a nonzero Goal.Weight.
+// data may still be needed. It undoes only automatic removals, not an operator's. It can tell them apart because
+// only an automatic removal sets Goal.Weight to 0.
 //
 // Restoring an owner cancels any running partition move. It is therefore postponed until the move ends, unless the
 // move is already stuck on an unreachable owner.

@@ -91,7 +91,8 @@ func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 }
 
 // ShouldAbandonPartitionMove reports whether the running partition move is futile. That is the case if all current
-// owners are about to stop and lose their disks, and the new owners would be only a minority after the move.
+// owners are about to stop and lose their disks, and stopping members would still be a majority of the owners after
+// the move.
 //
 // Finishing such a move would leave the cluster stuck. The new owners would be too few to serve, yet their presence
 // would keep new nodes from restoring the cluster from its archive.

@@ -28,8 +28,8 @@ type Options struct {
 // optionsRetryDelay is the delay before changed options are proposed again.
 const optionsRetryDelay = 5 * time.Second
 
-// lastAppliedOptions returns the startup options that this node last put into effect. Release 0.1.0 did not store
-// them. For its data directories they are taken from the node's membership entry, which in that release always
+// lastAppliedOptions returns the startup options that this node last put into effect. A data directory from release
+// 0.1.0 has no stored options, so the node's membership entry is used instead. In that release, the entry always
 // matched the options.
 func (m *Mover) lastAppliedOptions(v *cluster.View) (o Options) {
 	switch self := v.Members[v.Self]; {
