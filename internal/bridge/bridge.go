@@ -46,9 +46,9 @@ type Node[Item, Level any] interface {
 	ShareCall(ctx context.Context) SharedCall
 }
 
-// A SharedCall is a context for store calls that execute a batch of Redis commands. The node's metrics and reports
-// skip those calls, and count the commands passed to RecordCommand instead. Calls with this context must run one at
-// a time.
+// A SharedCall is a context.Context under which a batch of Redis commands is executed. The node's metrics and
+// reports ignore the store calls made with this context, and count the commands passed to RecordCommand instead.
+// The store calls must run one at a time.
 type SharedCall interface {
 	context.Context
 	// RecordCommand adds one command of the finished batch to the metrics and reports. queued is how long the

@@ -97,10 +97,12 @@ func latestExpiryByValue(ops []Op) map[string]time.Duration {
 	return gone
 }
 
-// expiryExplainsNotFound reports whether expiry can explain why get found nothing. That requires both of these:
-//   - At least one value may have expired.
-//   - Each Put acknowledged before get began may have expired or been overwritten. The overwriting call must be a
-//     delete, a Put that may have expired, or another Put acknowledged before get began.
+// expiryExplainsNotFound reports whether expiry can explain why get found nothing. It requires at least one value
+// that may have expired. In addition, each Put that was acknowledged before get began needs one of these
+// explanations:
+//   - Its value may have expired or been deleted.
+//   - It may have been overwritten by a value that may have expired.
+//   - It may have been overwritten by another Put that was acknowledged before get began.
 func expiryExplainsNotFound(ops []Op, get *Op) bool {
 	if !slices.ContainsFunc(ops, func(o Op) bool { return o.MayBeExpired(get.End) }) {
 		return false

@@ -79,8 +79,8 @@ type Op struct {
 	IfAbsent    bool
 	IfUnchanged *vclock.Version
 
-	// renewedExpiry is the time range in which a Put's value may expire, if its TTL may have been renewed or inherited.
-	// Otherwise it is nil.
+	// renewedExpiry is the time range in which a Put's value may expire, allowing for Touch calls and KeepTTL. It
+	// is nil if no call on the key uses either.
 	renewedExpiry *expiryWindow
 }
 

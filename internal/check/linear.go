@@ -79,7 +79,8 @@ type linearizationSearch struct {
 	minRemaining int
 	// stuck is a call that could not be ordered at the furthest point that the search reached.
 	stuck *Op
-	// writeBeforeStuck describes the last write in the order at the furthest point that the search reached.
+	// writeBeforeStuck describes the last write that the search placed before it got stuck. It is kept for the
+	// error message.
 	writeBeforeStuck string
 }
 

@@ -62,8 +62,8 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
 		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr):
-			// The old cluster is still running, so a restore would create a second copy. Seeds are exempt from this
-			// check: if a seed answers, this node joins its cluster and restores nothing.
+			// The old cluster is still running, so a restore would leave two clusters with the same data. An answer
+			// from a seed is harmless, because this node then joins the old cluster instead of restoring it.
 			return &LiveMember{Addr: addr}, nil
 		case isHandshakeRejection(err):
 			return &LiveMember{addr, err}, nil

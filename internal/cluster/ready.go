@@ -384,7 +384,8 @@ type rejectedConnLog struct {
 		// last is the most recent rejection of a node, and at is its time.
 		last error
 		at   time.Time
-		// logged holds the sources already logged in the current interval.
+		// logged holds the hosts whose rejected connections have been logged. It is reset after
+		// rejectionLogInterval.
 		logged map[rejectedConnSource]bool
 		since  time.Time
 	}
@@ -448,7 +449,8 @@ const wrongClockMessage = "the clock of this node is far from most others'; set 
 type detectedSetupProblems struct {
 	next      time.Time
 	conflicts atomic.Pointer[map[string]observedPeerConflict] // keyed by address; read by any goroutine
-	// seedValidAt is the last time that a member was found at one of the seeds given as host:port.
+	// seedValidAt is the last time at which the configured seeds seemed usable for joining the cluster. It is used
+	// to detect outdated seeds.
 	seedValidAt time.Time
 	seedsGone   atomic.Bool // read by any goroutine
 }

@@ -27,12 +27,14 @@ const (
 // steps:
 //
 //  1. beginBatch collects the waiting calls and gets a majority to promise a ballot.
-//  2. addDecisionToBatch lets each call decide, seeing the writes of the calls before it. Nothing is sent yet.
+//  2. addDecisionToBatch lets each call choose what to write. Each call sees the writes of the calls before it.
+//     Nothing is sent yet.
 //  3. proposeOrAbandonBatch sends the last value or a no-op, or releases the ballot. On success all calls end.
 //     Otherwise they wait for the next batch, where they learn whether their writes took effect.
 //
-// No call returns a result before step 3 succeeds, because the state that it saw might never be sent. Only the
-// goroutine that runs the current step may use the batch, apart from the fields that the queueShard guards.
+// No call returns a result before step 3 succeeds, because the result may depend on writes that are never stored.
+// Only the goroutine that runs the current step may use the batch, except for the fields that are guarded by the
+// lock of the key's queueShard.
 type paxosBatch struct {
 	ballot
 	// A Paxos ballot number is a timestamp, normally the current time. usesLowestBallot is set if the batch writes
@@ -196,8 +198,8 @@ func (p *paxosPhaseRunner) appendBatchableCalls(calls []*strongCall) []*strongCa
 			// would delay both kinds.
 			continue
 		}
-		// Leave a slow Update for the next batch, because it would delay every call in this batch. An Update counts
-		// as slow if earlier runs have raised its time limit above the default.
+		// Leave a slow Update for the next batch, because it would delay every call in this batch. An Update is
+		// expected to be slow if its function, or a recent Update function on this key, took long to run.
 		slow := c.lease != initialLease || (c.maxTimeBlockingQueue(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
@@ -210,9 +212,9 @@ func (p *paxosPhaseRunner) appendBatchableCalls(calls []*strongCall) []*strongCa
 
 // nextCallLocked returns the next call that should choose its write, or nil if the batch should end.
 //
-// A call that is retrying a write may join even a full batch. The call must look for its receipt in the stored
-// value, to learn whether its earlier attempt took effect. The next batch would be too late: a value keeps one
-// receipt per node, so this batch's write replaces the call's receipt.
+// A full batch still admits a call that is retrying a write. Such a call needs its receipt in the stored value to
+// learn whether its earlier attempt took effect. A value keeps only one receipt per node, so that receipt is gone
+// once this batch has written.
 func (b *paxosBatch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]
@@ -275,7 +277,8 @@ func (c *strongCall) addDecisionToBatch(b *paxosBatch) error {
 	return nil
 }
 
-// addPendingWrite makes v the value that the following calls see, and returns the resulting record.
+// addPendingWrite applies v in memory, where the batch's later calls will read it, and returns the resulting
+// record.
 func (b *paxosBatch) addPendingWrite(v paxos.ProposedValue) *vclock.Set {
 	set := b.pending.ApplyWrite(v)
 	b.lastWrite = &set

@@ -25,11 +25,11 @@ type writeCall struct {
 	local store.WriteBatch // the write to this node's store
 	self  int              // this node's index among the targets, or -1
 	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If such an owner now reports
-	// a newer write, the two writes are concurrent, and the reply counts as an acknowledgement. The mask applies
-	// only to the next send.
+	// a newer write, that write arrived during this call. Either order of the two writes is valid, so the reply
+	// counts as an acknowledgement. The send method clears the mask.
 	earlierResponders uint64
-	// earlierReports lists the owners at which earlier attempts of the write were, or were never, visible to
-	// readers. It applies only to the next send.
+	// earlierReports holds what each owner said in earlier attempts about whether readers could see the write. The
+	// send method clears it.
 	earlierReports *writeVisibilityReports
 	// localContested is set if this node stored the causal write while a Paxos ballot was in progress.
 	localContested bool
@@ -53,7 +53,8 @@ type writeResult struct {
 	newer vclock.Dot
 	// responders lists the UIDs of the owners that stored the write, whether or not they also hold a newer write.
 	responders []uint64
-	// visibilityReports says at which owners readers could ever see the write. Only last-writer-wins writes use it.
+	// visibilityReports holds what each owner said about whether the write was ever visible to its readers. Only
+	// last-writer-wins writes use it.
 	visibilityReports *writeVisibilityReports
 	// supersededUnseen is set if a quorum reported that a newer write arrived first, so that this Paxos proposal
 	// was never visible.
@@ -63,8 +64,8 @@ type writeResult struct {
 	// higherBallotPromised is set if this node has promised a Paxos ballot above the timestamp of this
 	// last-writer-wins write. That ballot's proposer may already have read the written value.
 	higherBallotPromised bool
-	// canKeepTimestamp is set if a majority acknowledged the write, although some owner holds a newer one. The two
-	// writes are then concurrent, so a retry needs no higher timestamp.
+	// canKeepTimestamp is set if the write needs no higher timestamp, although some owner holds a newer write. A
+	// majority did not have the newer write, so it cannot have completed before this call began.
 	canKeepTimestamp bool
 	// mayHaveBeenRead is set if a quorum read may have returned the write before a newer write replaced it.
 	mayHaveBeenRead bool
@@ -116,8 +117,8 @@ func (c *writeCall) send(
 	c.earlierResponders = 0
 	c.tally.earlierReports = c.earlierReports
 	c.earlierReports = nil
-	// Normally a repair counts as successful at an owner that rejects it for having a newer record. The exception
-	// is a Get that may return its record only after a quorum has stored it.
+	// Normally a read repair succeeds even at an owner that rejects it for having a newer record. That is not
+	// enough if a Get is waiting for a quorum to store the record before returning it.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
 		c.tally.earlierResponders = math.MaxUint64
@@ -211,8 +212,8 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 	}
 }
 
-// multicastToDataCentre sends the write in one message to target i and to all later targets with the same route to
-// a remote data centre, except those in skipMask.
+// multicastToDataCentre sends the write to target i, which is in a remote data centre. The same message serves the
+// targets after i in that data centre, if they support relaying and are not in skipMask.
 func (c *writeCall) multicastToDataCentre(i int, skipMask uint64, op replica.Op, value []byte, deadline time.Time) (askedMask uint64) {
 	var to []*cluster.Node
 	var tags []uint64
@@ -295,7 +296,7 @@ func (c *writeCall) onLocalWriteDone(logErr error) {
 	c.recordAnswer(c.self, a)
 }
 
-// recordAnswer counts the answer of the target, and drops the reference that its request held.
+// recordAnswer counts a target's answer, and decrements c's reference count.
 func (c *writeCall) recordAnswer(targetIndex int, a writeReply) {
 	c.mu.Lock()
 	c.tally.recordAnswer(targetIndex, a)
@@ -308,8 +309,9 @@ func (c *writeCall) recordAnswer(targetIndex int, a writeReply) {
 	c.release()
 }
 
-// wakeIfEnoughAnswersLocked wakes the coordinator if it has all the answers that it needs. If further answers are useful
-// but not required, it shortens the deadline, since their owners may hang.
+// wakeIfEnoughAnswersLocked wakes the coordinator if it has all the answers that it needs. If the attempt has
+// failed but further answers could change the outcome, it allows only a short wait for them, in case an owner
+// hangs.
 func (c *writeCall) wakeIfEnoughAnswersLocked() {
 	t := &c.tally
 	decided := t.isDecided(c.targets)

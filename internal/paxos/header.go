@@ -68,8 +68,8 @@ type ValueHeader struct {
 // An AppliedWriteReceipt records, in a ValueHeader, that the write proposed by Node under Ballot took effect. A
 // proposer that missed the replies to its accept phase looks for its receipt before retrying.
 //
-// An entry with Node 0 belongs to no proposer. It only records a ballot that is part of the version that clients
-// see.
+// An entry with Node 0 belongs to no proposer. It is a placeholder that keeps the result of VersionOf unchanged
+// when values without a header are re-proposed.
 type AppliedWriteReceipt struct{ Node, Ballot uint64 }
 
 const (
@@ -205,8 +205,8 @@ func VersionOf(set vclock.Set) vclock.Version {
 		last = WriteIDForBallot(receipts[len(receipts)-1].Ballot)
 	}
 	if slices.Contains(set.V, last) {
-		// The newest ballot wrote a new value, so the whole history is the version. Only later ballots that
-		// proposed the value again unchanged would have to be left out.
+		// No ballot has re-proposed the value since the last real write, so there is no ballot to omit from the
+		// version.
 		return vclock.Version{Past: set.History}
 	}
 	past := vclock.History{Floor: set.Floor, V: slices.DeleteFunc(slices.Clone(set.V), vclock.Dot.Strong)}
@@ -258,9 +258,9 @@ func HasOnlyDeletesAndReproposals(set vclock.Set) bool {
 	})
 }
 
-// WithoutReproposalsOfSeenValues removes from set the copies that Paxos has made of values in the version seen. Paxos gives
-// a value a new dot when it proposes the value again. A causal write that replaces the original would otherwise
-// leave the copy behind as a sibling.
+// WithoutReproposalsOfSeenValues removes from set the Paxos copies of the values that a writer has seen. Paxos
+// copies a value to a new dot when it proposes the value again. A causal write that replaces the original would
+// otherwise leave the copy behind as a sibling.
 func WithoutReproposalsOfSeenValues(set vclock.Set, seen vclock.Version) vclock.Set {
 	if paxosSiblingIndex(set) >= 0 && defences.SeenSeals {
 		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, seen) })
@@ -272,9 +272,11 @@ func isReproposalCoveredBy(s vclock.Sibling, v vclock.Version) bool {
 	return s.Dot.Strong() && v.Contains(ToClientSibling(s).Dot)
 }
 
-// ApplyCausalWrite applies a causal write: it adds value to set, and removes the siblings that the writer has seen. Unlike
-// vclock.Set.Replace, it recognizes siblings that Paxos has re-proposed under new dots. The returned version covers
-// such a sibling only if the writer has seen it.
+// ApplyCausalWrite adds value to set, and removes the siblings that the writer has seen. Unlike vclock.Set.Replace,
+// it recognizes siblings that Paxos has re-proposed under new dots.
+//
+// It also returns the version for the writer's next write. That version excludes any re-proposed sibling that the
+// writer has not seen.
 func ApplyCausalWrite(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
 	next, version := WithoutReproposalsOfSeenValues(set, seen).Replace(seen, value)
 	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, version) }) {

@@ -11,7 +11,7 @@ import (
 // record normally overwrites such a write. But a causal record, such as a counter, keeps it as a sibling:
 //
 //  1. Owners A and B promise ballot 20, and return the counter.
-//  2. A put with the timestamp 15 arrives. A and B store it, but reject it because of their promise.
+//  2. A put with the timestamp 15 arrives. A and B store it, but their promise forbids acknowledging it.
 //  3. The changed counter arrives under ballot 20, and becomes a sibling of the put.
 //  4. The put's coordinator learns that the ballot never read the put, and retries with a new timestamp.
 //
@@ -21,9 +21,9 @@ import (
 // isWriteMissedByBallot reports whether s is a last-writer-wins quorum write that arrived after a higher Paxos
 // ballot had read the key. h is the history of the record that contains s.
 //
-// Any ballot in h's version vector must have missed s. The ballot is higher than s, because a last-writer-wins
-// write erases all older entries from the vector. And if the ballot had read s, it would have replaced s or given s
-// a new dot.
+// It is enough to find any ballot in h's version vector. Writing s erased all older entries from the vector, so a
+// ballot that is still there is higher than s. Had that ballot read s, it would have replaced s or given s a new
+// dot. Since s is unchanged, the ballot did not read it.
 func isWriteMissedByBallot(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain

@@ -17,8 +17,9 @@ import (
 //   - An expiry (TombstoneForExpiredValues) deletes a value whose TTL has passed.
 //
 // Second, did an earlier write take effect although its ballot failed? Another proposer may have found the write at
-// a single owner and built on it. Repeating it blindly would then apply it twice. So each strong value has a ValueHeader
-// that lists its ancestors as receipts, which are pairs of node and ballot:
+// a single owner and built on it. Repeating it blindly would then apply it twice. So each strong value has a
+// ValueHeader that lists its ancestors as receipts, which are pairs of node and ballot. The header's Since field
+// says how far back the list is complete:
 //
 //	write                    Since  Receipts
 //	plain put at 5           (no header)
@@ -36,7 +37,8 @@ import (
 //   - The receipts name each node's last write above Since from which the value descends. Code that cannot
 //     guarantee this must raise Since and clear SincePlain. Too high a Since causes unknown outcomes, but too low a
 //     Since applies a write twice.
-//   - No receipt names a write that was superseded unseen. Its proposer would report a success that never happened.
+//   - No receipt names a write that was overwritten before anyone read it. Its proposer would report a success that
+//     never happened.
 //   - A no-op keeps the values and versions in its PrepareResult, and adds no receipt for its own ballot.
 //   - Any record may be stored at some owners and then lose. If it is a causal record, merging it with the winner
 //     must not destroy a causal write. A record that is not causal supersedes everything below its ballot.
@@ -56,17 +58,17 @@ type PrepareResult struct {
 	// Chosen is set if a majority holds exactly Set and no earlier ballot can undo it.
 	Chosen bool
 
-	// replacedReceipts is the list of successful Paxos writes from the record that SetValuesToPropose replaced. It
-	// is copied into the next record, so that their proposers can still learn the outcome.
+	// replacedReceipts keeps the receipts that the prepare found, after SetValuesToPropose has changed Set. They go
+	// into the proposed record, so that earlier proposers can still learn that their writes took effect.
 	replacedReceipts []AppliedWriteReceipt
 }
 
 // SetValuesToPropose replaces the values that the prepare found with the given set, which will be proposed in their
 // place.
 func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
-	// Keep the old record's receipts, from which proposers learn that their writes took effect. Drop them if the
-	// new values include a newer Paxos or last-writer-wins write. The newer write may have overwritten those
-	// proposals before they took effect, and their proposers would wrongly report success.
+	// Keep the receipts in f, from which earlier proposers learn that their writes took effect. Drop them if set
+	// has a newer Paxos or last-writer-wins write than f. That write may have prevented the listed writes from
+	// taking effect, so the receipts could report false successes.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -93,8 +95,8 @@ func (f *PrepareResult) inheritedHeaderInto(buf []AppliedWriteReceipt) ValueHead
 		return ValueHeader{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderInto(buf, &f.Siblings[i])
-	// Look for a sibling that was written outside Paxos and that readers can see. A last-writer-wins write is
-	// hidden from readers if it arrived too late for a higher ballot to read it.
+	// Look for a sibling that was written outside Paxos and that readers can see. Readers do not see a
+	// last-writer-wins write that arrived after a higher ballot had read the key.
 	isVisibleWithoutBallot := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
 		return !s.Dot.Strong() && !lateDelete && !isWriteMissedByBallot(f.History, s)
@@ -142,8 +144,9 @@ func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// Causal writes have erased the Paxos header, so recover the last ballot from the version vector. That
-		// ballot is part of the version that clients see, which must not change when values are proposed again.
+		// Causal writes have erased the Paxos header, so take the last ballot from the key's history and list it in
+		// the new header. Otherwise re-proposing the values would change the version that VersionOf reports to
+		// clients.
 		h.Receipts = []AppliedWriteReceipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(WriteIDForBallot(f.Ballot)), Siblings: distinctVersions(WithoutWriteMissedByBallot(f.Set).Siblings)}
@@ -169,14 +172,14 @@ func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 // write would be gone everywhere.
 func (f *PrepareResult) WithReplacedCausalSiblings(record vclock.Set) vclock.Set {
 	if f.Chosen || !defences.Beside {
-		// The causal siblings are safe without extra copies. A majority holds them, so every higher ballot will
-		// find them.
+		// The proposal need not carry the causal siblings that it replaces. A majority holds them, so a higher
+		// ballot will find them even if this proposal loses.
 		return record
 	}
 	record.Siblings = slices.Clip(record.Siblings)
 	for _, s := range f.Siblings {
-		// Keep only the causal siblings newer than record.Floor, the point up to which the record supersedes all
-		// writes. A sibling at or below that point is either meant to be overwritten or already on all owners.
+		// Keep only the causal siblings newer than record.Floor. An older sibling needs no protection: either the
+		// record overwrites all older writes on purpose, or every owner already has the sibling.
 		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
 		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
 		if causal && !s.Tombstone && !kept {
@@ -221,15 +224,15 @@ func (f *PrepareResult) OriginatesFromWrite(writeID vclock.Dot) bool {
 // MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write writeID, which has since been
 // overwritten.
 //
-// A Paxos header names only the newest sibling that was read. The result is true in the two cases that leave the
-// question open: the header names a write newer than writeID, or the header has been erased. If the header names
-// writeID itself, use OriginatesFromWrite, which gives a definite answer.
+// The only evidence is ValueHeader.Since, which identifies the newest sibling that Paxos read. If Since is newer
+// than writeID, or f has no header, a read cannot be ruled out and the result is true. Use OriginatesFromWrite to
+// check whether Since is writeID itself.
 func (f *PrepareResult) MayHaveReadCausalWrite(writeID vclock.Dot) bool {
 	return !hasPaxosHeader(f.Set) || writeID.Less(f.inheritedHeader().Since)
 }
 
-// MayIncludeWriteNewerThan reports whether f may contain, or descend from, a last-writer-wins or causal write newer
-// than writeID.
+// MayIncludeWriteNewerThan reports whether a non-Paxos write newer than writeID may have contributed to the key's
+// current value.
 func (f *PrepareResult) MayIncludeWriteNewerThan(writeID vclock.Dot) bool {
 	return writeID.Less(f.inheritedHeader().Since)
 }
@@ -241,12 +244,14 @@ func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) 
 	return WithoutReproposalsOfSeenValues(vclock.Join(f.Set, write), seen)
 }
 
-// HasLostCausalWrite reports whether the value of the given causal write has vanished: f's history contains writeID and a
-// higher ballot, but no sibling holds the value.
+// HasLostCausalWrite reports whether the value of the causal write writeID has vanished. In that case f's history
+// lists the write and a higher ballot, but no sibling holds the value.
 //
-// This can happen if one ballot re-proposes the value under a new dot and fails, and a higher ballot then
-// overwrites that copy without reading it. The write must be repeated under a new dot. Reusing writeID would be unsafe,
-// because clients may hold a version that covers writeID although they never saw its value.
+// For example, one ballot copies the value to a new dot, and fails. A higher ballot then overwrites the copy
+// without reading it.
+//
+// The write must be repeated under a new dot. A client's version may already cover writeID, so reusing it would
+// treat the value as seen by a client that never saw it.
 func (f *PrepareResult) HasLostCausalWrite(writeID vclock.Dot) bool {
 	isHigherBallot := func(v vclock.Dot) bool { return v.Strong() && writeID.Less(v) }
 	hasValue := func(s vclock.Sibling) bool { return ToClientSibling(s).Dot == writeID }
@@ -300,8 +305,8 @@ func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 // Once a write is sent, its outcome is open until a ballot at or above it is chosen. Until then an owner may hold
 // the write, and another proposer may find it there and build on it.
 //
-// The proposal learns its outcome from the value's header, which lists only the last write of each node. If this
-// node sends another write for the key without including this proposal, it must call NoteCompetingLocalCall.
+// The proposal learns its outcome from the value's header, which lists only the last write of each node. So
+// NoteCompetingLocalCall must be called if this node writes the key in a batch that this proposal is not part of.
 type Proposal struct {
 	// Node is the ID of the proposing node. A value's header lists each applied write under this ID.
 	Node uint64
@@ -311,9 +316,9 @@ type Proposal struct {
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is this proposal's first ballot if another call on this node may have written the key since,
-	// and otherwise 0. A value keeps one receipt per node, so the other call's receipt may have replaced this
-	// proposal's. If this node's receipt is from such a later call, this proposal's outcome is unknown.
+	// interruptedAfter is 0 until another call on this node may have written the key. Then it is set to this
+	// proposal's first ballot. A value keeps one receipt per node, so another call's receipt above that ballot may
+	// have replaced this proposal's receipt, which leaves the outcome unknown.
 	interruptedAfter uint64
 	// firstMaybeSeen is the ballot of the earliest attempt whose value a reader or another proposer may have seen.
 	// It is 0 if no attempt can have been seen.
@@ -377,10 +382,11 @@ func (p *Proposal) MarkWriteSent(ballot uint64) {
 }
 
 // MarkLastAttemptNeverVisible records that nobody can have read the value that was sent last. Call it if a majority
-// of the owners reports that a newer last-writer-wins write arrived first, and that they have promised no higher
-// ballot.
+// of the owners reports both of the following:
+//   - A newer last-writer-wins write arrived before the value.
+//   - The owner has promised no higher ballot.
 func (p *Proposal) MarkLastAttemptNeverVisible() {
-	// If an earlier attempt may have been read, keep that fact. The owners' reports concern only the last attempt.
+	// Leave firstMaybeSeen alone if it refers to an earlier attempt, which may still have been read.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
 		p.firstMaybeSeen = 0
 	}
@@ -420,8 +426,8 @@ func (p *Proposal) CanSkipAccept(f *PrepareResult, absenceIsFinal bool) bool {
 	return p.IsResolvedBy(f)
 }
 
-// A WriteOutcome says whether an earlier write took effect, judging by the record that a prepare found. It is final
-// only once that record has been chosen.
+// A WriteOutcome says whether a write took effect. It is inferred from the record that a later Paxos prepare reads,
+// and is final only once that record has been chosen.
 type WriteOutcome uint8
 
 const (
@@ -447,8 +453,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome WriteOutcome, ballot uint6
 	// first is the earliest attempt that may have had an effect.
 	first := WriteIDForBallot(p.sentBallots[0])
 	if h.SincePlain {
-		// A last-writer-wins write overwrote the key. An attempt that nobody read before then had no effect, so
-		// start at the first attempt that may have been read.
+		// A last-writer-wins write overwrote the key. Ignore the attempts that nobody can have read before then,
+		// because they had no effect.
 		first = WriteIDForBallot(p.firstMaybeSeen)
 	}
 	for _, r := range h.Receipts {
@@ -481,8 +487,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome WriteOutcome, ballot uint6
 // Only the last value is sent, so the calls take effect together or not at all. Each call uses one of the ballot's
 // timestamps as its version, so versions increase in call order.
 type PendingRecord struct {
-	// PrepareResult holds the key's values as the next call in the batch will see them. PrepareResult.Ballot holds
-	// that call's timestamp, which may be lower than the promised ballot in PendingRecord.ballot.
+	// PrepareResult is the key's state as the next call in the batch will see it. Its Ballot field is reused for
+	// that call's timestamp, which may be lower than the batch's real ballot.
 	PrepareResult
 
 	// ballot is the Paxos ballot that the whole batch shares, and the timestamp of the record that is finally sent.

@@ -19,7 +19,8 @@ import (
 type JoinFence struct {
 	hasData, raised atomic.Bool
 	waiting         atomic.Int32 // number of goroutines in AwaitUnblocked
-	// lowered is closed when the most recently raised fence is lowered.
+	// lowered is closed when a join stops blocking reads and writes. A new channel is made each time they are
+	// blocked.
 	lowered atomic.Pointer[chan struct{}]
 }
 

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// linkIdleTimeout is how long an owner keeps a long-poll link that sends no requests. After a link is dropped,
-	// the watching node scans the owner again.
+	// linkIdleTimeout is how long an owner keeps collecting changes for a watching node that has stopped polling.
+	// After that, the watching node must scan the owner's data to catch up.
 	linkIdleTimeout = 30 * time.Second
 	// maxWaitingReports is the most changed keys that an owner queues for one watching node. Beyond that it drops
 	// the node's long poll, and the node must scan the owner again.
@@ -71,7 +71,8 @@ type inboundPollLink struct {
 	}
 }
 
-// A changeReportKey identifies a changed key within a watch cache. Waiting reports with the same changeReportKey are merged.
+// A changeReportKey identifies a changed key and the subscriber to be told of it. Queued reports with the same
+// changeReportKey are merged.
 type changeReportKey struct {
 	cacheID uint64
 	key     string
@@ -98,8 +99,8 @@ func (o *changeReporter) servePollRequest(r cluster.Request) {
 	})
 }
 
-// acceptLongPoll makes q the pending request of its long-poll link, without blocking. The answer callback is called
-// exactly once.
+// acceptLongPoll registers a watching node's request for changes, in place of its previous request. It does not
+// block. The answer callback is called exactly once.
 func (o *changeReporter) acceptLongPoll(q *wire.ChangePollRequest, arrived time.Time, answer func(wire.ChangePollReply, error)) {
 	replaced, ok := o.registerRequest(q, &pendingLongPoll{arrived, arrived.Add(q.Wait), answer})
 	if !ok {
@@ -163,8 +164,8 @@ func (o *changeReporter) openLinkLocked(q *wire.ChangePollRequest) *inboundPollL
 	return l
 }
 
-// queueChangeReports queues a report for each watch cache whose filter matches rec. The engine calls it for every record
-// that becomes visible.
+// queueChangeReports queues a report for each subscription whose filter matches rec. The engine calls it for every
+// record that becomes visible.
 func (o *changeReporter) queueChangeReports(rec lsm.Record) {
 	var space [8]*subscription
 	o.mu.RLock()
@@ -215,7 +216,8 @@ func (l *inboundPollLink) addReportLocked(r wire.KeyChangeReport) {
 	}
 }
 
-// serveLink answers a long-poll link's requests until the link has to be dropped.
+// serveLink answers one watching node's long polls. It returns when that node unsubscribes, stops polling or falls
+// too far behind. It also returns if the owners change, or if this node loses data or stops.
 func (o *changeReporter) serveLink(l *inboundPollLink) {
 	defer o.dropLink(l)
 	for {

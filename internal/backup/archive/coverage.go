@@ -23,10 +23,13 @@ import (
 //	a read quorum has archived what it held at T, or
 //	a read quorum has archived what it had logged by T, and no write of the earlier intervals is missing.
 //
-// A base backup is complete at T if that is true of the interval in force at T. It covers T if it had also been
-// taken by then. A time is covered for the cluster if each partition has a base backup that covers it. An owner is
-// caught up, and counts for a base backup, if its next log segments will help to extend that backup's complete
-// times.
+// Three terms build on this condition:
+//   - A base backup is complete at T if no write is missing at T, in the interval that contains T or an earlier
+//     one.
+//   - A base backup covers T if it is complete at T and was taken by then. The cluster can be restored to T if each
+//     partition has such a backup.
+//   - An owner is caught up, or counts for a base backup, if its next log segments will help to keep that backup
+//     complete.
 //
 // One function decides what an owner has archived, and everything else follows from its result:
 //
@@ -58,7 +61,8 @@ import (
 // set.
 type partitionSetCoverage struct {
 	history *History
-	// partition is the first of the partitions that share this backup history. It represents all the others.
+	// partition is the first partition of the set. The restorable times are computed for it, and apply to the whole
+	// set.
 	partition int
 	// intervals, bases and incrementals are ordered from oldest to newest.
 	intervals    []ownershipInterval
@@ -80,8 +84,8 @@ type baseBackup struct {
 	epoch uint64
 	// ended is when the backup finished, in Unix milliseconds.
 	ended int64
-	// complete holds the times at which this base backup and the later uploads contain every acknowledged write.
-	// covered holds the times that can actually be restored, which excludes those before the snapshot was taken.
+	// complete holds each time T for which this base backup and the later uploads contain all writes acknowledged
+	// by T. covered is the part of complete that can be restored. It excludes the times before the backup finished.
 	complete, covered Spans
 	// caughtUpOwners lists the UIDs of the current owners whose data is fully archived, from this base backup up to
 	// their newest log segment.
@@ -140,8 +144,9 @@ func (b *baseBackup) trimSpansBeforeBackup(times Spans) Spans {
 	return times.Since(b.ended)
 }
 
-// spansWithNoWriteMissing returns the times at which the base backup b and the later uploads contain every
-// acknowledged write. It also returns the UIDs of the current owners whose data is fully archived so far.
+// spansWithNoWriteMissing returns each time T for which the base backup b and the later uploads contain all writes
+// acknowledged by T. It also returns the UIDs of the current owners whose data is fully archived up to their newest
+// log segment.
 func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed idleNodeAssumption) (complete Spans, caughtUp []uint64) {
 	if b.upload == nil {
 		// The initial state is always restorable at the instant of the cluster's creation. Nothing had been written
@@ -177,8 +182,8 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.fullyArchivedSpansPerOwner(t, b, assumed)
-		// Check whether the archive has every write that was acknowledged before this change of owners. It does if
-		// a restore to the infinite future (the constant never) would miss none of them.
+		// Check whether the archive has every write that was acknowledged before this change of owners. In that
+		// case noneMissing extends to the largest possible time, the constant never.
 		earlierWritesArchived := noneMissing.contains(never)
 		caughtUp = c.caughtUpOwners(t, held, logged, earlierWritesArchived)
 		noneMissing = union(c.spansArchivedByReadQuorum(t.epoch.Ring, held),
@@ -208,9 +213,9 @@ func (c *partitionSetCoverage) fullyArchivedSpansPerOwner(
 	return held, logged
 }
 
-// caughtUpOwners returns the owners whose data is fully archived up to their newest log segment. An owner qualifies
-// if the archive has everything on its disk. If all writes from before the ownership interval t are archived, the
-// owner's log of t is enough.
+// caughtUpOwners returns the owners whose data is fully archived up to their newest log segment. Normally the
+// archive must have everything on the owner's disk. If earlierWritesArchived is set, it needs only the writes that
+// the owner received during the interval t.
 func (c *partitionSetCoverage) caughtUpOwners(
 	t *ownershipInterval, held, logged map[int32]Spans, earlierWritesArchived bool,
 ) (uids []uint64) {

@@ -65,11 +65,11 @@ func appendEpochMarkers(marks, next []EpochMarker) []EpochMarker {
 	return marks
 }
 
-// A missingTopologyUpload records that the bucket lacks the list of partition owners (a Placement upload) that a log
-// segment refers to. until is the last time for which a restore needs the list.
+// A missingTopologyUpload records that a log segment refers to a list of partition owners that is not in the
+// bucket. Restores to times after until do not need the list.
 //
-// The loss is harmless if that time has expired. For example, a slow upload may deliver an old segment after the
-// list has been pruned.
+// The loss is harmless if until is older than the retention period. For example, a slow upload may deliver an old
+// segment after the list has been pruned.
 type missingTopologyUpload struct {
 	*BadObjectError
 	until, keep int64
@@ -126,8 +126,9 @@ func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 	return u.EpochMarkers
 }
 
-// addLogSegment appends a log segment to the gapless chain that it continues, or starts a new chain. If the archive
-// does not know the partition owners in one of the segment's epochs, only the later epochs are used.
+// addLogSegment appends a log segment to the gapless chain that it continues, or starts a new chain. If the list of
+// owners is missing for one of the segment's epochs, only the part of the segment after that epoch can be used for
+// restores.
 func (h *History) addLogSegment(u *Upload) {
 	marks := h.usableEpochMarkers(u)
 	if len(marks) == 0 || h.Epoch == nil {

@@ -36,7 +36,8 @@ type bucketRequest struct {
 	// retried after a timeout. If the retry succeeded, the caller could reuse the buffer while the first attempt is
 	// still reading it.
 	borrowsBuffer bool
-	// minStep is the lowest backoff level for the next attempt's timeout. It is raised when an attempt times out.
+	// minStep gives a retry more time after an attempt has timed out. The time allowed for the transfer is doubled
+	// at least this many times.
 	minStep pace.BackoffLevel
 }
 

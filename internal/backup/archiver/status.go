@@ -36,18 +36,18 @@ const (
 
 // A memberProgressReport describes one member's archiving progress. Its times are Unix milliseconds.
 type memberProgressReport struct {
-	// Through is the end time of the member's last log segment. Current normally equals Through. If the member has
-	// been idle since that segment, Current is the time of this report, but at most one heartbeat interval after
-	// Through.
+	// Through is the end time of the member's last log segment. Current is the time up to which the member has
+	// nothing left to upload. It is later than Through only if the member has been idle, and by at most
+	// archive.Heartbeat.
 	Through, Current int64
 	// Stream identifies the gapless sequence of log segments that the member is uploading. Version 0.4.0 sends
 	// neither Stream nor Counting.
 	Stream uint64
-	// Since is the time from which the archive has all data of the members listed in Counting. It is 0 if the
-	// sender cannot tell, because its own data is not fully archived or its last audit is out of date.
+	// Since is the time from which the list in Counting is valid. It is 0 if the reporting member cannot tell,
+	// because its own data is not fully archived or its last audit is out of date.
 	Since int64
-	// Counting lists the members that count towards a restore's read quorum, because their data is fully archived.
-	// Each is identified by the Stream field of its own report.
+	// Counting lists the members whose data is fully archived, by the IDs of their log streams. Only their uploads
+	// count towards the quorum that makes a time restorable.
 	Counting []uint64 `json:"Witnesses"`
 	// Placement identifies the partition owners that the member knew when it last checked the bucket. It is the
 	// number of the epoch that assigned those owners.
@@ -209,7 +209,7 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 
 // explainStall names the members that keep the archive from advancing, and says what to do.
 func (a *Archiver) explainStall(v *cluster.View, reports []memberProgressReport, behind time.Duration) string {
-	// A node that is becoming idle uploads at up to four times its usual interval.
+	// A node without new writes uploads less often, so allow for four times the usual time between uploads.
 	maxLag := stallThreshold/2 + 4*a.Every
 	var failing, silent, catchingUp, slow []string
 	for i, r := range reports {
@@ -250,14 +250,14 @@ func (a *Archiver) explainStall(v *cluster.View, reports []memberProgressReport,
 
 // latestRestorableMillis returns the latest time up to which a read quorum of owners has archived all its data.
 //
-// Each member reports which owners it found to be fully archived on top of a base backup. Members may have used
-// different base backups, so each report is evaluated separately, and the latest result is returned.
+// Each member reports the owners whose data can be rebuilt from a base backup and later uploads. Members may have
+// checked different base backups, so their lists cannot be combined. Each list is evaluated separately, and the
+// latest result is returned.
 func latestRestorableMillis(
 	v *cluster.View, reports []memberProgressReport, archivedUntil func(*memberProgressReport) int64,
 ) (until int64) {
-	// Trust members that run version 0.4.0 when they claim to be fully archived. Other members cannot confirm it,
-	// because they refer to each other by stream ID, and that version sends none. Find the time from which all
-	// these claims hold.
+	// A member that runs version 0.4.0 sends no stream ID, so no other member's report can confirm that its data is
+	// fully archived. Trust its own report instead. sinceOfOlder is the time from which all such reports are valid.
 	var sinceOfOlder int64
 	for _, r := range reports {
 		if r.Stream == 0 {

@@ -114,7 +114,7 @@ func (c *BackupSet) Read(lo, hi uint64, add func(lsm.Record) error) error {
 	return cmp.Or(err, refused)
 }
 
-// Close closes the sources.
+// Close closes all backups in the set.
 func (c *BackupSet) Close() {
 	for _, src := range c.sources {
 		src.close()

@@ -29,8 +29,8 @@ func TruncatedCopy(n report.Name) report.Name {
 	}
 }
 
-// KeyOrGroupName returns the text to compare with a key prefix. That is the key itself for an ordinary key, and the
-// group's name for a key group or a key in one.
+// KeyOrGroupName returns the name of n's key group, or the key itself if n has no group. Key prefixes, such as
+// those in access grants, are matched against this text.
 func KeyOrGroupName(n report.Name) report.Text {
 	if n.Kind == report.Key {
 		return n.Key

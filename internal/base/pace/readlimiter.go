@@ -55,13 +55,13 @@ func (d *ReadLimiter) RecordRead(now time.Time, took time.Duration, concurrent i
 	limit := d.MaxConcurrentReads(now)
 	queued := IsSlowRead(took) && took > 2*d.baseline
 	// A single slow read may be an outlier, so start a congestion check, which observes more reads before the limit
-	// is lowered. A check that is already running starts over if it predates this read and has seen no queueing.
+	// is lowered. If a check began before this read and has found no queueing, it was a false alarm, so start over.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
 	if queued && (!d.IsCheckingCongestion() || unrelated) {
 		d.check = congestionCheck{from: now, minConcurrent: concurrent}
 		if limit == 0 {
-			// Delay the start of the check. After a single disk stall, all blocked reads finish together, which
-			// would look like sustained queueing.
+			// Wait a moment before measuring congestion. After a single disk stall, all blocked reads finish
+			// together, which would look like sustained queueing.
 			d.check.from = now.Add(slowReadThreshold)
 		}
 	}
@@ -115,8 +115,8 @@ type congestionCheck struct {
 	totalTime   time.Duration
 	queuedTime  time.Duration
 	queuedReads int
-	// minConcurrent is the lowest concurrency at which this check saw a read queue at the disk. Concurrency is the
-	// number of other reads that were in flight when the read started.
+	// minConcurrent is the lowest concurrency at which a read had to wait for the disk during this check. A read's
+	// concurrency is the number of other reads that were in flight when it started.
 	minConcurrent int
 }
 

@@ -21,7 +21,8 @@ const maxPendingReplyBytes = 32 << 20
 type Owner struct {
 	// Counts holds counters for kvstore.Metrics.
 	Counts struct{ Reads, Writes, Batches, Digests, Rereads atomic.Uint64 }
-	// Waits holds the recent long waits of this owner and of the node's coordinator.
+	// Waits records recent delays on this node, such as waits for the disk or for other calls, so that a slow call
+	// can report why it was slow. The node's coordinator uses it too.
 	Waits activity.WaitLog
 
 	life    *run.Lifecycle
@@ -37,9 +38,9 @@ type Owner struct {
 	released     releasedPrepares
 }
 
-// New creates an Owner and registers its request handlers with cl. The replies flusher belongs to the WAL
-// goroutine, which flushes it after each group commit, so that all acknowledgements for a connection share one
-// network write.
+// New creates an Owner and registers its request handlers with cl. Write acknowledgements are buffered in replies.
+// The WAL goroutine flushes that buffer after each group commit, so that all acknowledgements for a connection
+// share one network write.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, replies *transport.Flusher) *Owner {
 	o := &Owner{life: life, store: st, cluster: cl, replies: replies, replyBudget: room.NewBudget(maxPendingReplyBytes)}
 	o.promiseMade = run.NewSignal()

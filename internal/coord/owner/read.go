@@ -105,7 +105,7 @@ func (o *Owner) replyWithRetry(r cluster.Request, head, body []byte) {
 // newReadReply builds the reply to a read from the local record c. The reply includes the tombstone GC horizon in
 // three cases:
 //   - There is no record. The absence then counts as a delete of any write older than the horizon (rule: covered).
-//   - The record is causal, in which case sessions need the horizon.
+//   - The record is causal. A session needs the horizon to tell a purged write from one that has not arrived.
 //   - A partition move is in progress. New owners need no read repair for records older than the horizon.
 func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.Request) replica.Reply {
 	p := o.store.ReplyHeaderAt(r.Arrived, replica.OK)
@@ -122,7 +122,8 @@ func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.
 	return p
 }
 
-// digestForRequester returns the cheapest digest of rec that the sender of r can compare.
+// digestForRequester returns a digest of rec. It hashes only the version metadata, which is cheaper, unless the
+// sender of r does not support such digests.
 func digestForRequester(r cluster.Request, rec replica.Record) replica.Record {
 	if r.TakesSkeletons {
 		return rec.AsSkeletonDigest()

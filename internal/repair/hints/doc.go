@@ -14,9 +14,10 @@
 // Rules:
 //   - A hint is deleted only when its owner has the record on disk or has permanently rejected it
 //     (rule: hint-until-held).
-//   - A sloppy-quorum hint is never replaced by a dirty mark. It is accepted only above the closed timestamp, which
-//     then stays below the hint. No horizon passes the closed timestamp of any member's hints, so no owner rejects
-//     the hint, or purges a newer tombstone, before the hint is delivered.
+//   - A sloppy-quorum hint is never replaced by a dirty mark.
+//   - A node accepts a sloppy-quorum hint only above its closed timestamp, and keeps that timestamp below the hint
+//     until delivery. Tombstone GC never passes this timestamp on any member. So while the hint waits, no owner
+//     purges a newer tombstone or begins to reject the hint as too old.
 //   - When a key's owners change, its sloppy-quorum hints are redirected to them (rule: hints-follow).
 //   - One goroutine owns the state and writes the outbox. Other goroutines add to its pendingWork.
 //

@@ -148,9 +148,9 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 				return replica.Invalid
 			}
 			if kept.Counted {
-				// The stored hint counts towards a sloppy quorum, so the merged hint must count too. Give it the
-				// older of the two epochs, so that it is redirected if the key's owners have changed since either
-				// write.
+				// The stored hint counts towards a sloppy quorum, so the merged hint must count too. Each hint
+				// records the membership epoch of its write. Keep the older epoch, so that the hint is also sent to
+				// any owner that the key has gained since either write.
 				hint.Counted = true
 				hint.Epoch = min(hint.Epoch, kept.Epoch)
 			}
@@ -211,7 +211,7 @@ func (h *Hints) commitBatch(g *outboxBatch, marks map[replica.Mark]bool) error {
 	return nil
 }
 
-// subtractFromBacklogs subtracts each delta from its owner's backlog.
+// subtractFromBacklogs reduces the recorded number and size of the hints that are waiting for each owner.
 func (h *Hints) subtractFromBacklogs(counts []backlogDelta) {
 	for _, c := range counts {
 		h.handoff.Kept(c.owner, -c.hints, -c.bytes)

@@ -178,9 +178,8 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, partition int
 	case m.store.Damage.IncompletePartitions().Has(partition):
 		return errs.Damaged
 	case v.Moving(partition) && m.store.Watermark.MayHaveBeenLostInRestart():
-		// Make the requester retry, because this node has just restarted. The reply must say up to what time this
-		// node has treated TTLs as expired, and the restart may have lost that time. Once the clock has certainly
-		// passed the lost time, the node can answer again.
+		// The reply must say which TTLs this node has treated as expired, but the node has just restarted and may
+		// have forgotten. Make the requester retry until those TTLs have certainly expired by the local clock too.
 		return errs.Overloaded
 	case q.Promise > m.store.Clock.TimestampAtNowPlus(0):
 		return errs.ClockSkew
