@@ -2,6 +2,7 @@ package soak
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -33,6 +34,12 @@ var (
 	goroutines  = measure{"goroutines", 2}
 	descriptors = measure{"descriptors", 2}
 	bucket      = measure{"bucket, MB", 1}
+
+	// The parts of the resident memory are only reported. They have no limit, because memory moves between them.
+	memtables   = measure{"memtables, MB", math.Inf(1)}
+	recordCache = measure{"record cache, MB", math.Inf(1)}
+	goRuntime   = measure{"Go runtime, MB", math.Inf(1)}
+	program     = measure{"program, MB", math.Inf(1)}
 )
 
 // A series has the samples of one measure at one place, by quarter of the run.

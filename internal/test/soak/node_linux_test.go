@@ -31,8 +31,9 @@ type settings struct {
 type report struct {
 	HeapMB, ResidentMB      float64
 	Goroutines, Descriptors int
-	// Memtables and the cache lie outside the Go heap, and explain most of the resident memory.
-	MemtablesMB, CacheMB float64
+	// These are the main parts of the resident memory. RuntimeMB is all that the Go runtime holds, including the
+	// heap. ProgramMB is the resident part of the executable.
+	MemtablesMB, CacheMB, RuntimeMB, ProgramMB float64
 	tally
 }
 
@@ -89,19 +90,25 @@ func serve(encoded string) (err error) {
 // measureProcess reports the process's resource use. The heap size is from the last garbage collection, because
 // forcing a collection would change the resident memory.
 func measureProcess(db *kvstore.DB) (report, error) {
-	liveHeap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	metrics.Read(liveHeap)
 	open, openErr := os.ReadDir("/proc/self/fd")
 	statm, statmErr := os.ReadFile("/proc/self/statm")
-	var mappedPages, residentPages float64
-	_, scanErr := fmt.Sscan(string(statm), &mappedPages, &residentPages)
+	var mappedPages, residentPages, filePages float64
+	_, scanErr := fmt.Sscan(string(statm), &mappedPages, &residentPages, &filePages)
 	engine := db.Metrics().Engine
 	return report{
-		HeapMB:      float64(liveHeap[0].Value.Uint64()) / 1e6,
+		HeapMB:      runtimeMetricMB("/gc/heap/live:bytes"),
 		ResidentMB:  residentPages * float64(os.Getpagesize()) / 1e6,
 		Goroutines:  runtime.NumGoroutine(),
 		Descriptors: len(open),
 		MemtablesMB: float64(engine.MemtableBytes+engine.IdleMemoryBytes) / 1e6,
 		CacheMB:     float64(engine.CacheBytes) / 1e6,
+		RuntimeMB:   runtimeMetricMB("/memory/classes/total:bytes") - runtimeMetricMB("/memory/classes/heap/released:bytes"),
+		ProgramMB:   filePages * float64(os.Getpagesize()) / 1e6,
 	}, errors.Join(openErr, statmErr, scanErr)
+}
+
+func runtimeMetricMB(name string) float64 {
+	samples := []metrics.Sample{{Name: name}}
+	metrics.Read(samples)
+	return float64(samples[0].Value.Uint64()) / 1e6
 }

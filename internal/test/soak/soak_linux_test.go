@@ -70,11 +70,17 @@ func (r *record) sample(t *testing.T, nodes []*node, bucketDir string) (progress
 		rep, diskMB := n.report(t), megabytesIn(n.Dir)
 		r.add(n.ID, heap, rep.HeapMB)
 		r.add(n.ID, resident, rep.ResidentMB)
+		r.add(n.ID, memtables, rep.MemtablesMB)
+		r.add(n.ID, recordCache, rep.CacheMB)
+		r.add(n.ID, goRuntime, rep.RuntimeMB)
+		r.add(n.ID, program, rep.ProgramMB)
 		r.add(n.ID, disk, diskMB)
 		r.add(n.ID, goroutines, float64(rep.Goroutines))
 		r.add(n.ID, descriptors, float64(rep.Descriptors))
-		progress += fmt.Sprintf("%s: heap %.1f MB, resident %.0f MB (memtables %.0f, cache %.0f), disk %.0f MB, %d goroutines, %d descriptors, failed %v\n",
-			n.ID, rep.HeapMB, rep.ResidentMB, rep.MemtablesMB, rep.CacheMB, diskMB, rep.Goroutines, rep.Descriptors, rep.Failed)
+		progress += fmt.Sprintf("%s: heap %.1f MB, resident %.0f MB (memtables %.0f, cache %.0f, Go runtime %.0f), "+
+			"disk %.0f MB, %d goroutines, %d descriptors, failed %v\n",
+			n.ID, rep.HeapMB, rep.ResidentMB, rep.MemtablesMB, rep.CacheMB, rep.RuntimeMB,
+			diskMB, rep.Goroutines, rep.Descriptors, rep.Failed)
 	}
 	bucketMB := megabytesIn(bucketDir)
 	r.add("all", bucket, bucketMB)
