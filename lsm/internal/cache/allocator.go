@@ -103,6 +103,14 @@ func (s *segmentAllocator) put(p segmentMemory) {
 	s.mu.free = append(s.mu.free, p)
 }
 
+// bytes returns the memory of all segments, whether in use or free. Segments above the limit do not count, because
+// setLimit has returned their pages to the OS.
+func (s *segmentAllocator) bytes() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return int64(min(s.mu.parts, s.mu.limit)) * int64(s.size)
+}
+
 // setLimit sets the maximum number of segments in all shards and returns free memory above it to the OS. It frees
 // whole chunks first, because discarding part of a chunk splits its huge page.
 func (s *segmentAllocator) setLimit(limit int) {

@@ -240,7 +240,7 @@ type Stats struct {
 	Hits, Misses uint64
 	Dropped      uint64 // fills rejected as possibly stale
 	Records      int
-	Bytes        int64 // total memory in use, at most the capacity
+	Bytes        int64 // total memory including free segments, at most the capacity
 }
 
 // Stats returns a snapshot of the cache's statistics.
@@ -256,9 +256,10 @@ func (c *Cache) Stats() Stats {
 		t.Dropped += s.dropped.Load()
 		s.mu.RLock()
 		t.Records += s.mu.index.used
-		t.Bytes += s.bytesLocked()
+		t.Bytes += s.overheadBytesLocked()
 		s.mu.RUnlock()
 	}
+	t.Bytes += c.allocator.bytes()
 	return t
 }
 

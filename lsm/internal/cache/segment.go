@@ -139,12 +139,18 @@ func (g *segmentPool) put(i int) {
 // trim returns free segments to the allocator until the pool is within its limit. The caller must have freed enough
 // segments.
 func (g *segmentPool) trim() {
-	for ; g.held > g.limit; g.held-- {
-		i := g.take()
-		g.allocator.put(g.all[i].segmentMemory)
-		g.all[i] = segment{}
-		g.vacant = append(g.vacant, i)
+	for g.held > g.limit {
+		g.shrink()
 	}
+}
+
+// shrink returns one free segment to the allocator, where any shard can take it.
+func (g *segmentPool) shrink() {
+	i := g.take()
+	g.allocator.put(g.all[i].segmentMemory)
+	g.all[i] = segment{}
+	g.vacant = append(g.vacant, i)
+	g.held--
 }
 
 // bytesAt returns the bytes from the start of record r to the end of its segment.

@@ -58,11 +58,12 @@ type shard struct {
 
 func (s *shard) generation(hash uint64) *atomic.Uint32 { return &s.counters[hash%generations] }
 
-func (s *shard) bytesLocked() int64 {
+// overheadBytesLocked returns the memory that the shard uses apart from its segments.
+func (s *shard) overheadBytesLocked() int64 {
 	if s.mu.memory == nil {
 		return 0
 	}
-	return int64(unsafe.Sizeof(*s)) + int64(len(s.mu.memory)) + int64(s.mu.segments.held*s.mu.segments.size)
+	return int64(unsafe.Sizeof(*s)) + int64(len(s.mu.memory))
 }
 
 // find returns the index slot of a key. If the key is absent, it returns the number of other entries with the same
@@ -205,6 +206,9 @@ func (s *shard) compactOldestSegmentLocked() {
 		x.words[i] = makeIndexWord(hashTag(hash), useCount(x.words[i]), s.requeueLocked(&s.mu.small, b))
 	})
 	s.mu.segments.put(number)
+	// Moving the records may have taken a new segment. If the shard also kept the old one, it would grow each time
+	// it moved a long-lived record, until the cache reached its capacity.
+	s.mu.segments.shrink()
 }
 
 // forEachLiveRecordLocked calls visit for each record of a segment that is still in the index, passing its index
