@@ -45,10 +45,8 @@ type Archiver struct {
 	idCounter   atomic.Uint64
 	opened      time.Time
 	noRetries   atomic.Bool // set by StopRetrying
-	// delayedMove is the ID of the partition move that ShouldDelayPartitionMove last saw. Archiving may delay that
-	// move until delayMoveUntil.
-	delayedMove    uint64
-	delayMoveUntil time.Time
+	// moveDelayBegan is when ShouldDelayPartitionMove began its latest delay. It is zero once the gaps are filled.
+	moveDelayBegan time.Time
 
 	mu struct {
 		sync.Mutex

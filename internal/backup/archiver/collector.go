@@ -205,14 +205,28 @@ func (c *recordCollector) recordEpochChangeLocked() {
 	if len(b.markers) >= maxEpochMarkers {
 		c.endBatchLocked()
 	}
-	if b.through == 0 {
-		b.markers = append(b.markers, archive.EpochMarker{Epoch: place.Number, Placement: c.mu.lastOwnershipChangeEpoch})
+	if b.acceptsEpochMarker(c.mu.lastOwnershipChangeEpoch) {
+		// In a full batch, the marker gets the batch's end time. Otherwise updateTimeLocked sets its time.
+		marker := archive.EpochMarker{Time: b.through, Epoch: place.Number, Placement: c.mu.lastOwnershipChangeEpoch}
+		b.markers = append(b.markers, marker)
 		b.epochs = append(b.epochs, place.Epoch)
 	}
 	if c.a.cluster.Ready() {
 		c.updateTimeLocked()
 	}
 	c.a.logUploader.wake.Set()
+}
+
+// acceptsEpochMarker reports whether the batch may record an epoch that has the given placement.
+//
+// A full batch must not record a change of owners, because that would claim that the log has all writes from before
+// the change. It still records other epochs, such as the admission of a member. If no log showed the last epoch before
+// a move, the archive could not rule out unknown owners, and would need new base backups.
+func (b *logBatch) acceptsEpochMarker(placement uint64) bool {
+	if b.through == 0 {
+		return true
+	}
+	return len(b.markers) < maxEpochMarkers && b.markers[len(b.markers)-1].Placement == placement
 }
 
 // endBatchLocked closes the current batch to new records. A batch spans at least a millisecond, so that the names

@@ -11,6 +11,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/topology"
 	"example.com/kvstore/vclock"
 )
 
@@ -223,42 +224,51 @@ func (s *auditSnapshot) maxWaitForPeerLogUploads(reports []memberProgressReport)
 	return limit
 }
 
-// ShouldDelayPartitionMove reports whether this node should wait before it fetches its new partitions, because a
-// member is still filling a gap in its archived log. That member can do so only while it owns the partitions. After
-// the move, the archive could need full base backups instead.
+// ShouldDelayPartitionMove reports whether the epoch next, which starts or completes a partition move, should wait
+// because an owner is still filling a gap in its archived log. A node can fill a gap only for the partitions that it
+// has owned throughout, so a move during the gap could make the archive need full base backups instead.
 //
 // Only one goroutine may call ShouldDelayPartitionMove.
-func (a *Archiver) ShouldDelayPartitionMove(v *cluster.View) bool {
-	if a.delayedMove != v.MoveID() {
-		a.delayedMove = v.MoveID()
-		a.delayMoveUntil = run.Now().Add(maxMoveDelay)
-	}
-	if run.Now().After(a.delayMoveUntil) || isUrgentPartitionMove(v) {
+func (a *Archiver) ShouldDelayPartitionMove(v *cluster.View, next *topology.Epoch) bool {
+	if !canPartitionMoveWait(v, next) {
 		return false
 	}
-	fillsGap := func(r memberProgressReport) bool { return r.FillsGap && r.Able }
-	if slices.ContainsFunc(a.collectReports(a.life.Context(), v, 0), fillsGap) {
-		return true
+	if !a.isAnyOwnerFillingLogGap(v) {
+		a.moveDelayBegan = time.Time{}
+		return false
 	}
-	a.delayMoveUntil = time.Time{}
-	return false
+	// Under a lasting overload there is always a gap. So after a delay has run out, moves proceed freely for as long
+	// again.
+	if a.moveDelayBegan.IsZero() || run.Since(a.moveDelayBegan) > 2*maxMoveDelay {
+		a.moveDelayBegan = run.Now()
+		a.life.Logger.Info("kvstore: rebalancing waits for the archive to catch up", "limit", maxMoveDelay)
+	}
+	return run.Since(a.moveDelayBegan) < maxMoveDelay
 }
 
-// isUrgentPartitionMove reports whether the current partition move must not be delayed, because it adds replicas or because
-// an owner is down or leaving.
-func isUrgentPartitionMove(v *cluster.View) bool {
-	keepsData := make([]bool, len(v.Nodes))
-	for p := range v.Ring.Partitions() {
-		for _, i := range v.Target().Owners(p) {
-			keepsData[i] = true
-		}
-	}
-	isLost := func(i int32) bool { return !keepsData[i] || !v.Nodes[i].Up() }
-	for p := range v.Ring.Partitions() {
-		owners := v.Ring.Owners(p)
-		if len(v.Target().Owners(p)) > len(owners) || slices.ContainsFunc(owners, isLost) {
+func (a *Archiver) isAnyOwnerFillingLogGap(v *cluster.View) bool {
+	for i, r := range a.collectReports(a.life.Context(), v, 0) {
+		if r.FillsGap && r.Able && v.HoldsData(i) {
 			return true
 		}
 	}
 	return false
+}
+
+// canPartitionMoveWait reports whether next starts or completes a partition move that is not urgent. A move is urgent
+// if it adds replicas, if an owner is down or lost, or if a member is shutting down. A cancellation never waits.
+func canPartitionMoveWait(v *cluster.View, next *topology.Epoch) bool {
+	starts := v.Move == nil && next.Move != nil
+	ends := v.Move != nil && next.Move == nil
+	completes := ends && !slices.Equal(next.Ring.Nodes(), v.Ring.Nodes())
+	if !starts && !completes {
+		return false
+	}
+	for i := range v.Nodes {
+		isMissing := v.Standing(i).Lost || !v.Nodes[i].Up()
+		if (isMissing && v.HoldsData(i)) || v.Standing(i).Stop != 0 {
+			return false
+		}
+	}
+	return len(next.Target().Owners(0)) <= len(v.Ring.Owners(0))
 }

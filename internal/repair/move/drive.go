@@ -108,6 +108,8 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 		return v.Replan(s.reports)
 	case next != nil && v.Move == nil && m.cluster.RestoresAutomatically() && fleet.ShouldAbandonPartitionMove(next):
 		return nil
+	case next != nil && m.ShouldDelayEpoch != nil && m.ShouldDelayEpoch(v, next):
+		return nil
 	}
 	return next
 }

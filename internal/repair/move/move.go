@@ -33,9 +33,9 @@ type Config struct {
 
 // A Mover performs one node's part in membership changes and rebalancing.
 type Mover struct {
-	// DelayStreaming, if not nil, reports whether this node should wait before it streams its new partitions. It must
-	// be set before the Mover starts.
-	DelayStreaming func(*cluster.View) bool
+	// ShouldDelayEpoch, if not nil, reports whether this node should wait before it proposes the next step of a
+	// membership change. It must be set before the Mover starts.
+	ShouldDelayEpoch func(v *cluster.View, next *topology.Epoch) bool
 
 	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct{ BytesIn, BytesOut atomic.Uint64 }

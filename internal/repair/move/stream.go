@@ -40,7 +40,7 @@ func (m *Mover) streamLoop() {
 		if v != nil && v.Self >= 0 && v.Movable() {
 			m.life.SleepUnlessStopped(m.store.Self.TimerJitter())
 			err := m.store.Moves.DropLeftoverPartitions()
-			if err == nil && v.Pulls.Len() > 0 && (m.DelayStreaming == nil || !m.DelayStreaming(v)) {
+			if err == nil && v.Pulls.Len() > 0 {
 				err = x.run(v)
 			}
 			m.recordStreamResult(v, err)
