@@ -288,16 +288,14 @@ func latestRestorableMillis(
 func timeArchivedByQuorum(v *cluster.View, reached []int64) (unixMillis int64) {
 	until := int64(math.MaxInt64)
 	var times []int64
-	seen := map[uint64]bool{}
+	// Partitions with the same old and new owners give the same result, so only one of them is examined.
+	seen := map[[2]uint64]bool{}
 	for p := range v.Ring.Partitions() {
-		var owners uint64
-		for _, i := range v.Ring.Owners(p) {
-			owners += run.MixBits(uint64(i))
-		}
-		if seen[owners] && !v.Moving(p) {
+		placement := [2]uint64{hashMemberSet(v.Ring.Owners(p)), hashMemberSet(v.Target().Owners(p))}
+		if seen[placement] {
 			continue
 		}
-		seen[owners] = true
+		seen[placement] = true
 		for _, owners := range append(v.QuorumGroups(v.Ring.Owners(p)), v.QuorumGroups(v.Target().Owners(p))...) {
 			times = times[:0]
 			for _, i := range owners {
@@ -308,4 +306,12 @@ func timeArchivedByQuorum(v *cluster.View, reached []int64) (unixMillis int64) {
 		}
 	}
 	return until
+}
+
+// hashMemberSet returns a hash of member indexes that does not depend on their order.
+func hashMemberSet(members []int32) (hash uint64) {
+	for _, i := range members {
+		hash += run.MixBits(uint64(i))
+	}
+	return hash
 }
