@@ -21,6 +21,13 @@ const (
 // also slow down anti-entropy, which compares the records written since the GC horizon.
 const maxCatchUpPriority = 2 * time.Minute
 
+// The cooldown after a partition move or a recovery lasts cooldownFactor times as long as that transfer did, but no
+// longer than maxCooldown.
+const (
+	cooldownFactor = 2
+	maxCooldown    = 10 * time.Minute
+)
+
 // BacklogAges tracks how old each background job's backlog is. The age is the time for which the job has been
 // continuously active on this node. So work that merely waits for an unreachable peer does not age, and both ends
 // of a transfer compute the same age without communicating.
@@ -49,7 +56,7 @@ func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, age time.Dura
 // cut never gives the job more than that fraction.
 func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) (pauseLength time.Duration) {
 	pause := g.PauseAfter(worked)
-	outranked := job.isHousekeeping() && l.HasPriorityWork(now)
+	outranked := job.isHousekeeping() && (l.HasPriorityWork(now) || l.Cooldown(now) > 0)
 	if policy := jobPolicies[job]; policy.overdueShare > 0 && !outranked {
 		untilOverdue := policy.deadline - l.MarkJobActive(now, job)
 		pause = min(pause, max(untilOverdue, RateLimit{Share: policy.overdueShare}.PauseAfter(worked)))
@@ -83,4 +90,21 @@ func (l *BacklogAges) HasPriorityWork(now time.Time) bool {
 		}
 	}
 	return false
+}
+
+// Cooldown returns a factor that is 1 when a partition move or a recovery has just ended, and then falls to 0. It is
+// also 0 while that transfer is running.
+//
+// Tombstone GC waits for these transfers, so it is far overdue when a long one ends. The cooldown makes it speed up
+// gradually. Otherwise all nodes would start to compare their data at full speed, and delay the application's calls.
+func (l *BacklogAges) Cooldown(now time.Time) (factor float64) {
+	for _, job := range []JobKind{Move, Heal} {
+		endedAt := l[job].until.Add(-inactivityTimeout)
+		sinceEnd := now.Sub(endedAt)
+		length := min(cooldownFactor*endedAt.Sub(l[job].since), maxCooldown)
+		if transferStepTime <= sinceEnd && sinceEnd < length {
+			factor = max(factor, 1-float64(sinceEnd)/float64(length))
+		}
+	}
+	return factor
 }

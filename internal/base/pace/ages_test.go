@@ -42,3 +42,35 @@ func TestEndlessCatchUpLosesItsPriority(t *testing.T) {
 	l.EnsureAgeAtLeast(now, CatchUp, maxCatchUpPriority+time.Second)
 	require.False(t, l.HasPriorityWork(now))
 }
+
+func TestGCSpeedsUpGraduallyAfterATransfer(t *testing.T) {
+	ended := time.Unix(100_000, 0)
+	for _, transfer := range []JobKind{Move, Heal} {
+		for _, c := range []struct {
+			name            string
+			took, sinceEnd  time.Duration
+			idleCores, want float64
+		}{
+			{"during a very long transfer", time.Hour, 0, 0, 1},
+			{"just after it", time.Hour, 5 * time.Second, 0, outrankedShare},
+			{"just after it, with an idle core", time.Hour, 5 * time.Second, 1, 1},
+			{"after the longest cooldown", time.Hour, maxCooldown, 0, 1},
+			{"halfway", 3 * time.Minute, 3 * time.Minute, 0, 0.5},
+			{"after a short transfer", time.Second, 2 * time.Second, 0, 1},
+		} {
+			var ages BacklogAges
+			ages.EnsureAgeAtLeast(ended, transfer, c.took)
+			now := ended.Add(c.sinceEnd)
+			ages.EnsureAgeAtLeast(now, Round, time.Hour)
+			load := NodeLoad{
+				HasActiveCallers: true,
+				Cores:            2,
+				IdleCores:        c.idleCores,
+				HasPriorityWork:  ages.HasPriorityWork(now),
+				Cooldown:         ages.Cooldown(now),
+			}
+			pause := ages.SchedulePause(now, Round, RateLimitFor(load, Round, time.Hour), time.Second)
+			require.InDelta(t, c.want, 1/(1+pause.Seconds()), 1e-6, c.name)
+		}
+	}
+}

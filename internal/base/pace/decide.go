@@ -39,7 +39,7 @@ var jobPolicies = [numJobs]struct {
 	overdueShare float64
 }{
 	Routine: {0, 0},
-	Move:    {150 * time.Second, 0.5},
+	Move:    {150 * time.Second, 0.25}, // guaranteedShare doubles this while application calls are fast.
 	Verify:  {5 * time.Second, 0.5},
 	Heal:    {0, 0.5}, // Recovery is overdue from the start, because a replica is missing.
 	CatchUp: {30 * time.Second, 1},
@@ -110,6 +110,8 @@ type NodeLoad struct {
 	// HasPriorityWork is set while a high-priority background job, such as a partition move or a recovery, is
 	// running.
 	HasPriorityWork bool
+	// Cooldown falls from 1 to 0 after a partition move or a recovery has ended. See BacklogAges.Cooldown.
+	Cooldown float64
 	// CallerWriteRate is the application's write rate in bytes per second.
 	CallerWriteRate int64
 	// SpareLogRate is the additional bytes per second that the WAL can accept without slowing application writes.
@@ -118,6 +120,11 @@ type NodeLoad struct {
 
 // IsCPUSaturated reports whether almost no CPU is idle. It returns false if CPU usage is unknown.
 func (l NodeLoad) IsCPUSaturated() bool { return l.IdleCores < idleCoreReserve*l.Cores }
+
+// callerDelay returns the longest of the times that application calls wait for the WAL, for a disk read or for a core.
+func (l NodeLoad) callerDelay() time.Duration {
+	return max(l.WriteDelay, l.ReadDelay, wakeupsPerCall*l.CoreDelay)
+}
 
 // A RateLimit specifies how fast a background job may run.
 type RateLimit struct {
@@ -152,7 +159,7 @@ func RateLimitFor(l NodeLoad, job JobKind, backlogAge time.Duration) RateLimit {
 // idleShare returns the fraction of time for which a job may run on capacity that nothing of higher priority needs.
 func (l NodeLoad) idleShare(job JobKind) (fractionOfTime float64) {
 	reserve := idleCoreReserve * l.Cores
-	delay := max(l.WriteDelay, l.ReadDelay, wakeupsPerCall*l.CoreDelay)
+	delay := l.callerDelay()
 	switch {
 	case job == Heal || job == CatchUp:
 		return min(repairIdleFactor*l.IdleCores, 1) * latencyHeadroom(delay, maxWriteDelay)
@@ -172,8 +179,15 @@ func (l NodeLoad) guaranteedShare(job JobKind, backlogAge time.Duration) (fracti
 	if backlogAge < policy.deadline {
 		share *= float64(backlogAge) / float64(policy.deadline)
 	}
+	if job == Move {
+		// A move may slow down for waiting calls, because the old owners serve the data until it ends.
+		return share * (1 + latencyHeadroom(l.callerDelay(), targetDelay))
+	}
 	if job.isHousekeeping() && l.HasPriorityWork && backlogAge < maxOutrankedAge {
 		return min(share, outrankedShare)
+	}
+	if job.isHousekeeping() {
+		return min(share, max(1-l.Cooldown, outrankedShare))
 	}
 	return share
 }

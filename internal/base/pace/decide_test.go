@@ -33,6 +33,8 @@ func TestShareOfTheTime(t *testing.T) {
 		{"a new move", Move, s, 0, 0, minShare, minShare},
 		{"a move of a minute", Move, time.Minute, 0, 0, 0.2, 0.2},
 		{"a move of a day", Move, 24 * time.Hour, 0, 0, 0.5, 0.5},
+		{"an old move slows down for waiting callers", Move, time.Hour, 5 * ms, 0, 0.375, 0.375},
+		{"an old move keeps a quarter of the time", Move, time.Hour, s, 0, 0.25, 0.25},
 		{"an old move takes what is idle too", Move, 24 * time.Hour, 0, 0.25, 0.75, 1},
 		{"a heal presses at once", Heal, 0, s, 0, 0.5, 0.5},
 		{"new hints", CatchUp, 0, 0, 0, minShare, minShare},
