@@ -118,8 +118,8 @@ func init() {
 		{name: "decr", arity: 2, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: counterCommand(-1)},
 		{name: "decrby", arity: 3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: counterCommand(-1)},
 
-		{name: "sadd", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: sadd},
-		{name: "srem", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: srem},
+		{name: "sadd", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: changeSet},
+		{name: "srem", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: changeSet},
 		{name: "smembers", arity: 2, class: classRead, flags: flagOneKey | flagFetches, run: newSetReadHandler(smembers)},
 		{name: "scard", arity: 2, class: classRead, flags: flagOneKey, run: newSetReadHandler(scard)},
 		{name: "sismember", arity: 3, class: classRead, flags: flagOneKey, run: sismember},

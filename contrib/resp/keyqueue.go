@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// keyQueues serializes the read-modify-write commands on each key. Waiters with the same command share one write,
+// keyQueues serializes the read-modify-write commands on each key. Waiters with similar commands share one write,
 // so a hot key costs one sync per group of clients instead of one per command. A connection has at most one waiter
 // per key, so waiters may run in any order.
 type keyQueues struct {
@@ -32,7 +32,7 @@ type keyWaiter struct {
 	// ctx is the requests' original context.
 	ctx context.Context
 	// lead wakes the waiter. It either delivers a group of waiters whose requests this waiter must execute, or is
-	// closed because the requests are done. It has capacity 1.
+	// closed because the requests are done. It has capacity 1, and is nil if the key was free.
 	lead    chan []*keyWaiter
 	arrived time.Time
 }
@@ -41,7 +41,7 @@ type keyWaiter struct {
 // than their deadline.
 func (q *keyQueues) runInTurn(rs []*request) {
 	key := rs[0].key
-	waiter := &keyWaiter{rs, rs[0].ctx, make(chan []*keyWaiter, 1), time.Now()}
+	waiter := &keyWaiter{requests: rs, ctx: rs[0].ctx, arrived: time.Now()}
 	group := []*keyWaiter{waiter}
 	busy := q.enqueueIfBusy(key, waiter)
 	if busy {
@@ -54,7 +54,7 @@ func (q *keyQueues) runInTurn(rs []*request) {
 	// after its client has timed out and resent it.
 	began := time.Now()
 	q.runGroup(waiter.ctx, group)
-	for _, g := range group {
+	for _, g := range group[1:] {
 		close(g.lead)
 	}
 	if next := q.nextGroup(key, time.Since(began)); next != nil {
@@ -96,7 +96,7 @@ func (r *request) recordCommands(shared bridge.SharedCall, queued time.Duration)
 }
 
 // waitForTurn blocks until it is the waiter's turn, and returns the group of waiters whose requests it must
-// execute. It returns nil if the waiter's requests were executed by another waiter or have timed out.
+// execute, starting with itself. It returns nil if its requests were executed by another waiter or have timed out.
 func (q *keyQueues) waitForTurn(key string, waiter *keyWaiter) []*keyWaiter {
 	select {
 	case group := <-waiter.lead:
@@ -136,6 +136,7 @@ func (q *keyQueues) enqueueIfBusy(key string, waiter *keyWaiter) bool {
 	defer q.mu.Unlock()
 	waiting, busy := q.mu.waiting[key]
 	if busy {
+		waiter.lead = make(chan []*keyWaiter, 1)
 		waiting = append(waiting, waiter)
 	}
 	q.mu.waiting[key] = waiting
@@ -143,7 +144,7 @@ func (q *keyQueues) enqueueIfBusy(key string, waiter *keyWaiter) bool {
 }
 
 // nextGroup dequeues the waiters that share the key's next write. It picks the waiter with the earliest deadline,
-// and adds those that have the same command and at most twice that waiter's remaining time.
+// and adds those that can share its write and have at most twice that waiter's remaining time.
 //
 // A waiter is skipped if its remaining time is below both twice lastWriteTime and half the longest remaining time
 // in the queue. Otherwise, after a stall, each write would start too late to finish, and would use up the time of
@@ -162,7 +163,7 @@ func (q *keyQueues) nextGroup(key string, lastWriteTime time.Duration) (group []
 	minTimeLeft := min(2*lastWriteTime, left(waiting[len(waiting)-1])/2)
 	first := waiting[slices.IndexFunc(waiting, func(w *keyWaiter) bool { return left(w) >= minTimeLeft })]
 	suits := func(w *keyWaiter) bool {
-		return w.requests[0].cmd == first.requests[0].cmd && left(first) <= left(w) && left(w)/2 <= left(first)
+		return canShareWrite(w.requests[0], first.requests[0]) && left(first) <= left(w) && left(w)/2 <= left(first)
 	}
 	var rest []*keyWaiter
 	for _, w := range waiting {
@@ -174,6 +175,11 @@ func (q *keyQueues) nextGroup(key string, lastWriteTime time.Duration) (group []
 	}
 	q.mu.waiting[key] = rest
 	return group
+}
+
+// canShareWrite reports whether two requests from different connections can be combined into one write.
+func canShareWrite(a, b *request) bool {
+	return a.cmd == b.cmd || (a.changesSet() && b.changesSet())
 }
 
 // runCombined executes the requests as one write. If the write is rejected for a reason that may apply to only some

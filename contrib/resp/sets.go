@@ -11,21 +11,33 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-func sadd(rs []*request) error { return changeSet(rs, true) }
-func srem(rs []*request) error { return changeSet(rs, false) }
+func (r *request) isSAdd() bool     { return r.cmd.name == "sadd" }
+func (r *request) isSRem() bool     { return r.cmd.name == "srem" }
+func (r *request) changesSet() bool { return r.isSAdd() || r.isSRem() }
 
 // changeSet adds or removes the elements of all requests. It reads and modifies the set in one atomic update, so
 // that the replies and the expiry are consistent with the write.
-func changeSet(rs []*request, add bool) error {
+//
+// SADD and SREM requests in one group come from different connections, so they may run in any order. Additions go
+// first, so that the set cannot become empty, and lose its expiry, halfway through.
+func changeSet(rs []*request) error {
+	// The name "sadd" sorts before "srem".
+	slices.SortStableFunc(rs, func(a, b *request) int { return cmp.Compare(a.cmd.name, b.cmd.name) })
 	first := rs[0]
-	change := &setChange{requests: rs, add: add}
+	change := &setChange{requests: rs, add: first.isSAdd()}
 	if err := first.repairMinorityWrites(); err != nil {
 		return err
 	}
 	done, err := change.tryApplyAtomically()
+	if i := slices.IndexFunc(rs, (*request).isSRem); !done && i > 0 {
+		// Without Paxos, additions and removals need separate writes.
+		runCombined(rs[:i])
+		runCombined(rs[i:])
+		return nil
+	}
 	// Merging concurrent additions can grow a set beyond the value size limit, and an atomic update then cannot
 	// write it. Fall back to a CRDT mutation, so that SREM can still shrink the set.
-	tooLarge := !add && errors.Is(err, kvstore.ErrValueTooLarge) && kvstore.OutcomeOf(err) == kvstore.NotApplied
+	tooLarge := !change.add && errors.Is(err, kvstore.ErrValueTooLarge) && kvstore.OutcomeOf(err) == kvstore.NotApplied
 	if !done || tooLarge {
 		err = change.readAndMutate()
 	}
@@ -50,10 +62,11 @@ func (r *request) repairMinorityWrites() error {
 	return err
 }
 
-// A setChange is a group of SADD or SREM requests for one set that share a write.
+// A setChange is a group of SADD and SREM requests for one set that share a write.
 type setChange struct {
 	requests []*request
-	add      bool
+	// add is set if at least one request is an SADD.
+	add bool
 	// counts holds the reply to each request, as computed by the last call to buildMutation.
 	counts []int
 }
@@ -63,24 +76,30 @@ type setChange struct {
 // concurrent removal.
 func (c *setChange) buildMutation(contains func(string) bool) (m crdt.Mutation, needed bool) {
 	var named []string
-	seen := map[string]bool{}
+	present := map[string]bool{}
 	c.counts = make([]int, len(c.requests))
 	for i, r := range c.requests {
 		for _, e := range r.stringArgsFrom(2) {
-			if seen[e] {
-				continue
+			wasPresent, seen := present[e]
+			if !seen {
+				wasPresent = contains(e)
+				named = append(named, e)
 			}
-			seen[e] = true
-			named = append(named, e)
-			if contains(e) != c.add {
+			if wasPresent != r.isSAdd() {
 				c.counts[i]++
 			}
+			present[e] = r.isSAdd()
 		}
 	}
-	if c.add {
-		return crdt.Mutation{Kind: crdt.SetKind, Add: named}, true
+	m.Kind = crdt.SetKind
+	for _, e := range named {
+		if present[e] {
+			m.Add = append(m.Add, e)
+		} else {
+			m.Drop = append(m.Drop, e)
+		}
 	}
-	return crdt.Mutation{Kind: crdt.SetKind, Drop: named}, slices.Max(c.counts) > 0
+	return m, c.add || slices.Max(c.counts) > 0
 }
 
 // tryApplyAtomically applies the change like tryUpdateAtomically, but avoids decoding the set where it can.
