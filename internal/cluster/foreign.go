@@ -266,8 +266,8 @@ func (m *membership) isHidingClusterIDFrom(addr string) bool {
 }
 
 // queueInboundConn tells the membership loop about an inbound connection that may reveal members unknown to this
-// node. That is possible if the peer is in another cluster, or if this node has no cluster or knows of only one
-// voter.
+// node. That is possible if the peer is in another cluster, or if this node has none. It is also possible if this
+// node knows of only one voter, because no other voter would tell it that its member list is outdated.
 func (m *membership) queueInboundConn(c transport.Conn) {
 	id := c.Remote()
 	v := m.cluster.View()
@@ -300,8 +300,8 @@ func (m *membership) requestForeignEpoch(now time.Time, addr string) {
 		return
 	}
 	if m.cluster.View() != nil {
-		// An earlier handshake with addr failed because the cluster IDs differ. Close the peer, so that it is
-		// redialed without backoff.
+		// An earlier handshake with addr failed because the cluster IDs differ. The next handshake omits this
+		// node's cluster ID, so close the peer to have it redialed without backoff.
 		m.cluster.mux.Peer(addr).Close()
 	}
 	m.inquiries.set(addr, foreignEpochRequest{pending: true, until: now.Add(inquiryTimeout)})
@@ -524,7 +524,8 @@ const (
 	conflictExpiresAfter = 30 * time.Second
 )
 
-// recordPeerConflicts checks the connections to seeds and members, and records the conflicts.
+// recordPeerConflicts records which addresses of seeds and members lead to another cluster or to a copy of this
+// node.
 func (m *membership) recordPeerConflicts(v *View, now time.Time) {
 	var before map[string]observedPeerConflict
 	if p := m.reported.conflicts.Load(); p != nil {

@@ -35,7 +35,8 @@ type View struct {
 	shared   func() map[uint64]ring.Set
 	replaced chan struct{} // closed when there is a newer view
 
-	// formerTraffic holds, for each zone, the bytes exchanged with members that are no longer in it.
+	// formerTraffic holds, for each zone, the bytes exchanged with members that have since left the cluster or
+	// moved to another zone.
 	formerTraffic map[Site]Traffic
 }
 
@@ -56,8 +57,8 @@ type Node struct {
 
 	// trafficOffset is added to Peer's byte counters, so that the member's totals carry over when Peer is replaced.
 	trafficOffset Traffic
-	// leftEarlier is set if the member announced its shutdown on a previous connection, which Peer has since
-	// replaced.
+	// leftEarlier is set if the previous View knew that the member had announced its shutdown. It preserves that
+	// fact when the member gets a new Peer.
 	leftEarlier bool
 }
 

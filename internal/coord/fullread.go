@@ -18,15 +18,19 @@ import (
 // the read commits the write through Paxos. Owners with full disks accept that proposal, but store it in the space
 // reserved for deletes (rule: refused-write-back).
 
-// A refusedReadRepair is the state of a read whose read repair was refused, usually because disks are full. The
-// read retries without the owners that have the newer record, in the hope that the remaining owners agree.
+// A refusedReadRepair is the state of a read that could not copy a key's latest record to the stale owners, usually
+// because their disks are full. The read then looks for a quorum among the owners that lack that record.
 type refusedReadRepair struct {
-	holders         ownerUIDs // the owners that have the record; the read's next attempt does not ask them
-	exclusionFailed bool      // a retry that skipped the owners with the newer record has already failed
+	// holders lists the owners that have the record which read repair failed to copy. The read's next attempt skips
+	// them.
+	holders ownerUIDs
+	// exclusionFailed is set once an attempt to read without the owners in holders has failed.
+	exclusionFailed bool
 }
 
 // trySkipHolders is called when read repair has failed to copy a record. It makes the next read attempt skip the
-// owners that hold the record, so that nothing needs repair. It reports whether such an attempt is possible.
+// owners that hold the record, and reports whether such an attempt is possible. The skipping is safe: if a quorum
+// has stored the record, any other quorum will find it too.
 func (l *refusedReadRepair) trySkipHolders(targets []cluster.Target, need replica.Need, holderMask uint64) (canRetry bool) {
 	known := maskOfUIDs(targets, l.holders)
 	l.holders = uidsOf(targets, known|holderMask)
@@ -38,8 +42,9 @@ func (l *refusedReadRepair) trySkipHolders(targets []cluster.Target, need replic
 	return false
 }
 
-// A fullDiskOwnerExclusion lets a read retry once without the owners whose disks are full. The remaining owners usually all
-// have the latest record. The retry thus avoids a read repair and its disk sync.
+// A fullDiskOwnerExclusion lets a read retry once without the owners whose disks are full. Those owners reject
+// writes and so become stale, while the others usually agree. Asking only the others avoids a read repair and its
+// disk sync.
 type fullDiskOwnerExclusion struct {
 	full  ownerUIDs // the owners with full disks that the read's next attempt skips, or nil
 	taken bool
@@ -84,8 +89,8 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *QuorumFailure, out *readResul
 	if !allowed {
 		return stepFail, refusal
 	}
-	// At a consistency level such as All, a read must return even a record that only one owner holds. A majority
-	// could miss that record, so make the Paxos prepare ask all live owners.
+	// The read now falls back to Paxos, which normally asks only a majority. At a consistency level such as All, it
+	// must find even a record that only one owner holds. Setting repairRefused makes Paxos ask all live owners.
 	out.repairRefused = f.Level != Quorum && f.Level != Strong
 	return stepBallot, nil
 }
@@ -95,8 +100,8 @@ const (
 	// may use the space reserved for deletes (about 5% of the engine's table size). The budget keeps them from
 	// using up that space.
 	minReproposalBytes = 128 << 10
-	// reproposalBudgetDivisor sets the fraction of the node's stored bytes that is added to the budget for read
-	// repairs on full disks.
+	// reproposalBudgetDivisor lets larger nodes do more read repair on full disks: one extra byte for this many
+	// stored bytes.
 	reproposalBudgetDivisor = 256
 	// maxExtraReproposalBytes limits how far the budget for read repairs on full disks grows with the node's stored
 	// bytes.
@@ -111,12 +116,12 @@ const (
 // that a full owner has missed, and leave no room for deletes.
 type reproposalBudget struct {
 	sync.Mutex
-	fullSince time.Time // when the current period with a full disk in the cluster began
+	fullSince time.Time // when the cluster last went from no full disk to at least one
 	bytes     int64
 }
 
-// trySpend charges bytes to the budget, and returns false if it was already exhausted. fullSince is when the
-// current period of full disks began. Each such period gets a new budget.
+// trySpend counts the bytes of one read repair on a full disk. It returns false if earlier repairs have already
+// reached limit. The count restarts when fullSince changes, which means that all disks had space again in between.
 func (r *reproposalBudget) trySpend(fullSince time.Time, bytes, limit int64) bool {
 	r.Lock()
 	defer r.Unlock()

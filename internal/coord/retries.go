@@ -22,11 +22,12 @@ const (
 	// proposer that keeps losing to last-writer-wins writes picks future timestamps, to get above the writes in
 	// flight.
 	maxBallotAhead = 50 * time.Millisecond
-	// maxBackoff limits the pause between the Paxos ballots of a queue that keeps failing.
+	// maxBackoff limits the random pause that a proposer takes between Paxos ballots when they keep being
+	// preempted.
 	maxBackoff = 50 * time.Millisecond
-	// maxLowBallots limits how often a proposer with nothing to write tries the lowest possible Paxos ballot,
-	// before it uses the current time as its ballot. It may need several tries, because it learns of higher
-	// promises one refusal at a time.
+	// maxLowBallots limits how often a proposer tries a low Paxos ballot before it uses the current time as its
+	// ballot. A proposer that only confirms the stored value prefers a low ballot, which does not overwrite newer
+	// writes. It may need several tries, because it learns of higher promises one refusal at a time.
 	maxLowBallots = 6
 	// slowAccept is the duration above which a Paxos accept counts as slow. Owners hold off competing ballots only
 	// for a limited time, so a slow accept risks being preempted.
@@ -54,26 +55,30 @@ type retryState struct {
 	slowLosses    int           // number of preempted accepts that took longer than slowAccept
 	pauseForRival time.Duration // how long to wait before the next ballot, so that a competing proposer can finish
 
-	hadCancelledBatch bool // a call left or timed out before its batch was sent
+	// hadCancelledBatch is set once a batch of calls was abandoned because one of its callers gave up or timed out.
+	// Later batches are then sent as long as any caller still waits.
+	hadCancelledBatch bool
 
 	onlyNoOp bool // the last batch had nothing to write
 	// lowBallots counts the attempts to use a Paxos ballot just above the stored record's timestamp. A batch that
 	// only proposes the stored value again prefers such a ballot. With the current time as its ballot, the old
 	// value would overwrite concurrent writes.
 	lowBallots int
-	// lowAbove is the highest timestamp known to be stored or promised for the key. A proposer that only confirms
-	// the current value picks its ballot just above this timestamp, to avoid overwriting newer writes.
+	// lowAbove is the timestamp that even a low Paxos ballot must exceed: the highest one known to be stored or
+	// promised for the key. A proposer with nothing new to write stays just above it, because a proposal overwrites
+	// the writes that are older than its ballot.
 	lowAbove uint64
 	// released is the last Paxos ballot that the proposer withdrew in order to retry with a lower one. A proposal
 	// overwrites writes with timestamps below its ballot, so a proposer with nothing new to write keeps its ballot
 	// low.
 	released uint64
-	// returnedToCurrentTime is set once contention has made the proposer switch from the lowest possible Paxos
-	// ballot back to a ballot at the current time. This switch happens at most once.
+	// returnedToCurrentTime is set once a competing proposer has forced this one to use the current time as its
+	// Paxos ballot, instead of a timestamp just above the stored record's. This switch happens at most once.
 	returnedToCurrentTime bool
 }
 
-// backOff pauses a queue whose ballots keep failing. It returns an error if no time is left for another ballot.
+// backOff pauses before the next Paxos ballot if the key's ballots keep being preempted. It returns an error if no
+// time is left for another ballot.
 func (p *paxosPhaseRunner) backOff() error {
 	if p.queue.failed > 0 || p.queue.pauseForRival > 0 {
 		defer p.coord.owner.Waits.Record(p.queue.key, activity.OtherCalls, run.Now())
@@ -147,7 +152,8 @@ func (c *Coordinator) randomUint64() uint64 {
 	return run.MixBits(c.store.Self.Actor + c.randomCounter.Add(1))
 }
 
-// runPaxosPrepare runs the Paxos prepare for b, and updates the queue's retry state with the result.
+// runPaxosPrepare runs the Paxos prepare for b. It records the duration and any refusal, which guide the choice of
+// the key's next ballot.
 func (p *paxosPhaseRunner) runPaxosPrepare(b *paxosBatch) (err error) {
 	q := p.queue
 	p.coord.Counts.Ballots.Add(1)
@@ -167,9 +173,8 @@ func (p *paxosPhaseRunner) runPaxosPrepare(b *paxosBatch) (err error) {
 		err = errPreempted
 		q.oneWayLatency = furthest / 2
 	case b.refusedBy != 0:
-		// The ballot, a timestamp, was outdated by the time it reached the owners. Estimate the one-way delay, so
-		// that the next ballot can be that far in the future. Use half of this prepare's duration or of the longest
-		// round trip, whichever is less.
+		// The ballot, a timestamp, was outdated by the time it reached the owners. Estimate the one-way delay as
+		// half a round trip, so that the next ballot can be that far in the future.
 		q.oneWayLatency = max(q.oneWayLatency, min(took, furthest)/2)
 	}
 	q.hasPrepared = true
@@ -178,13 +183,13 @@ func (p *paxosPhaseRunner) runPaxosPrepare(b *paxosBatch) (err error) {
 	return err
 }
 
-// foundRecentNonPaxosWrite reports whether the prepare found a last-writer-wins write from within about a round trip
-// of the ballot. More such writes are then likely in flight, so the caller restarts with a ballot in the near
-// future. TestSimBallotLeadsAmongPlainWrites shows what would happen otherwise:
+// foundRecentNonPaxosWrite reports whether the prepare found a last-writer-wins write that is less than two round
+// trips older than the ballot. More such writes are then likely in flight, so the caller restarts with a ballot in
+// the near future. TestSimBallotLeadsAmongPlainWrites shows what would happen otherwise:
 //
 //  1. Owners A and B promise ballot 10. A put with the timestamp 15 is on its way.
-//  2. A gets the ballot's record before the put, and B after it. C is silent.
-//  3. The put has erased the record, and no majority can say which came first. The calls' outcome is unknown.
+//  2. A receives the Paxos proposal before the put, and B after it. C does not answer.
+//  3. Both now hold only the put, so the proposer cannot tell whether its proposal took effect.
 func (b *paxosBatch) foundRecentNonPaxosWrite(roundTrip time.Duration) bool {
 	last := b.found.Max()
 	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*roundTrip
@@ -199,17 +204,17 @@ func (r *retryState) recordRefusedPrepare(higherBallot uint64) {
 	if higherBallot != r.released {
 		r.lowAbove = max(r.lowAbove, higherBallot)
 	}
-	// If another node is competing for the key, use the current time as the next Paxos ballot. The lowest possible
-	// ballot, which calls with nothing to write prefer, would keep losing. The other node's change may also give
-	// the calls something to write, and writes need a current ballot anyway.
+	// If another node is competing for the key, use the current time as the next Paxos ballot, because a low ballot
+	// would keep losing. Also, calls that had nothing to write may have to write once the other node has changed
+	// the value. They would then need a current ballot anyway.
 	if r.onlyNoOp && higherBallot > r.released && !r.returnedToCurrentTime {
 		r.onlyNoOp = false
 		r.returnedToCurrentTime = true
 	}
 }
 
-// adjustForBatchStep updates the retry state for the step that batch b takes next. If the step is a retry, this makes
-// the next Paxos ballot higher or lower, or lets it reserve the key for longer.
+// adjustForBatchStep records why batch b must be retried, if step is a retry, so that the next Paxos ballot avoids
+// the same problem. For example, the ballot may have been too low for a write, or its lease too short.
 func (r *retryState) adjustForBatchStep(b *paxosBatch, step paxos.BatchAction) {
 	r.onlyNoOp = false
 	switch step {

@@ -40,7 +40,7 @@ func (p *scanPage) computeSizes() {
 	}
 }
 
-// A tokenRange is a range of tokens for which the same owners are asked.
+// A tokenRange is a range of key hashes that a scan reads from one set of owners.
 type tokenRange struct {
 	lo, hi  uint64
 	owners  []cluster.Target
@@ -83,8 +83,8 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 				p := scanPage{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.MaxBytes()}
 				p.omitsValues = form.OmitValues
 				p.computeSizes()
-				// Only small pages serve as samples of the owner's latency. A full page without its values looks
-				// small, but the owner still had to read all of its records.
+				// Measure the owner's latency only on pages that took little work. A reply that omits the values
+				// may be small even though the owner read a whole page of records.
 				isFullWithoutValues := form.OmitValues && got.More && !form.Short
 				if err == nil && p.bytes <= smallPageBytes && !isFullWithoutValues {
 					t.RecordScanLatency(run.Now(), run.Since(tr.asked))
@@ -194,10 +194,11 @@ func (s *Scan) sendPageRequest(
 	}
 }
 
-// encodeRequest returns the message that asks a node for a scan page. In two cases the message type cannot carry
-// options, and requests a full page:
+// encodeRequest returns the message that asks a node for a scan page. In two cases it must use a message type that
+// has no options, and so requests a full page:
 //   - The receiver runs a release that predates the options.
-//   - This node has not reached a majority of the cluster since it started.
+//   - The scan reads a single replica while this node has not reached a majority since it started. Such scans have
+//     their own message type.
 func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, options owner.PageOptions) (replica.Op, []byte) {
 	switch {
 	case s.coord.CanReadWithoutMajority(s.level):
@@ -242,8 +243,8 @@ func (tr *tokenRange) reducePageSizeIfSlow(answers []ReplyStatus) {
 // recordFullPageLatency records how long the owners took to send a full page. If slow replies have reduced the page
 // size earlier, fast replies let it grow again.
 func (tr *tokenRange) recordFullPageLatency() {
-	// Judge pages of all sizes by the same timeout. RecordReply doubles the timeout for each halving of the page
-	// size, so divide here to cancel that out.
+	// A page must arrive within the same time to count as fast, whatever its size. RecordReply multiplies the
+	// timeout by 2^step, so divide it first.
 	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
 		t.Health.Allowances.Pages.RecordReply(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
@@ -292,8 +293,9 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []scanP
 	return records, lastKey, nil
 }
 
-// rereadRecords rereads the records at the given indexes, in parallel so that their repairs share syncs. It returns the
-// number of leading records that are now valid, and the first error.
+// rereadRecords replaces the records at the given indexes with the results of normal reads, which also repair stale
+// owners. The reads run in parallel, so that the repairs share disk syncs. It returns the first error, and the
+// length of the prefix of records that needs no more rereading.
 func (s *Scan) rereadRecords(ctx context.Context, records []ScannedRecord, indexes []int) (validCount int, err error) {
 	if len(indexes) == 0 {
 		return len(records), nil

@@ -35,7 +35,8 @@ func (l *pauseTrackingListener) Accept() (net.Conn, error) {
 type pauseTrackingConn struct {
 	net.Conn
 	watch *Watch
-	// checkedPauses is the number of process pauses for which Read has checked whether input was waiting.
+	// checkedPauses is the number of process pauses that this connection has accounted for. If the process has
+	// paused since, the next input may have been delayed by that pause.
 	checkedPauses atomic.Uint64
 	// late is set once data on this connection may have been delayed by a pause of the process. It is never
 	// cleared.
@@ -43,7 +44,7 @@ type pauseTrackingConn struct {
 }
 
 // Read reads from the socket. If the first input after a process pause is available within quietPeriod, it may have
-// arrived during the pause, so Read marks the connection as late.
+// arrived during the pause. From then on, the function Late returns true for this connection.
 func (c *pauseTrackingConn) Read(p []byte) (int, error) {
 	began := c.watch.now()
 	n, err := c.Conn.Read(p)
@@ -86,7 +87,7 @@ func Late(c net.Conn) (waitedThroughPause bool) {
 		return false
 	}
 	_, b := watched.watch.renewHeartbeatIfDue(Longest)
-	// Load checkedPauses before the late flag. In the opposite order, this function could see the flag unset, a
-	// concurrent Read could then set it and update checkedPauses, and both tests would be false.
+	// The order of the loads matters. Read sets watched.late before it updates checkedPauses, so loading them in
+	// the reverse order cannot miss a pause that a concurrent Read is recording.
 	return watched.checkedPauses.Load() != b.pauses || watched.late.Load()
 }

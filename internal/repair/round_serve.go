@@ -73,7 +73,8 @@ func (r *Repair) serveGCRoundStep(q cluster.Request) {
 // continues in the background if it cannot finish before the deadline.
 func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
 	v := r.cluster.View()
-	// The sender may have appended the owners' actor IDs to the bitmap m.Partitions. Keep only the bitmap.
+	// m.Partitions is a bitmap, which may be followed by unrelated data: the owners' actor IDs. Keep only the
+	// bitmap.
 	partitions := v.Ring.Select(ring.Set(m.Partitions).Has)
 	isGroup := func(g cluster.Group) bool {
 		return slices.Equal(g.Owners, m.Owners) && partitions.Without(g.Partitions).Len() == 0
@@ -117,8 +118,8 @@ func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p
 // fenceOldWritesForGCRound makes this node reject writes with timestamps up to m.Horizon, which is the first step
 // of tombstone GC.
 //
-// It returns the actor ID under which this node writes, so that the owners can tell which actors have retired. The
-// result is 0 if the ID may have changed since m.Horizon.
+// It returns this node's current actor ID, so that its former IDs can be pruned from version vectors. It returns 0
+// instead if a former ID may have writes above m.Horizon.
 func (r *Repair) fenceOldWritesForGCRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
 	x := &gcRoundState{
 		horizon:    m.Horizon,
@@ -240,16 +241,16 @@ func (r *Repair) awaitMissingRecords(x *gcRoundState, owners []uint64, deadline 
 // owners, and syncing them to disk. If it is interrupted, the fetched records stay, and the next attempt has less
 // to do.
 //
-// Records newer than the proposed GC horizon are fetched too. Such a record may have overwritten a delete that this
-// node missed, and skipping it would leave the deleted value here.
+// Records newer than the proposed GC horizon are fetched too. Suppose that this node missed a delete, and the key
+// was then written again. The other owners hold only the new record, so skipping it would leave the deleted value
+// here.
 func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 	v := r.cluster.View()
 	others := r.otherOwners(owners)
 	upTo := x.horizon
 	if r.isGCHorizonSaved(x.partitions, x.horizon) {
-		// The coordinator has seen no new writes, and so has proposed the current tombstone GC horizon again.
-		// However, other owners may have writes that the coordinator missed. To find such writes, include even the
-		// newest records in the checksums.
+		// The coordinator proposes an unchanged tombstone GC horizon when it has seen no new writes. It may simply
+		// have missed them, so compare all records with the other owners, and not only those up to the horizon.
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {

@@ -40,7 +40,7 @@ type multiStepCall struct {
 
 	mu struct {
 		sync.Mutex
-		// ended is set once the call's goroutine has stopped reading the channel steps.
+		// ended is set once the call accepts no more requests from the client.
 		ended bool
 	}
 	// steps passes the client's Next and Stop requests to the worker. It has capacity 1, and senders hold mu.
@@ -105,8 +105,8 @@ func (t *multiStepCall) end(finalReply wire.Reply) {
 // replyAndAwaitNextRequest sends p as an intermediate reply and waits for the client's next request.
 func (t *multiStepCall) replyAndAwaitNextRequest(ctx context.Context, p wire.Reply) (err error) {
 	if t.unanswered == nil {
-		// There is no request to reply to, because an earlier wait for the client's next request failed. Update can
-		// still get here: it runs a failed callback again if the key has changed in the meantime.
+		// There is no request to reply to, because an earlier wait for the client failed. This happens when Update
+		// retries its callback after that failure, because the key has changed in the meantime.
 		return errCallAbandoned
 	}
 	p.More = true

@@ -77,11 +77,11 @@ func (h *RetentionPin) LoadFromDisk() (lastArchivedSegment ArchivedSegment) {
 // yet. It returns nil if nothing is pinned.
 func (h *RetentionPin) PinnedPosition() *ArchivePosition { return h.position.Load() }
 
-// CapturePosition records the current tombstone GC horizons. Call it before an upload to the archive, and fill in
-// the result's ArchivedSegment afterwards.
+// CapturePosition returns a snapshot of the tombstone GC horizons, from which the pin later knows which tombstones
+// are archived. Call it before an upload to the archive, and fill in the result's ArchivedSegment afterwards.
 //
-// It returns nil while the node is missing data. Some tombstones may then be lost permanently, so there is no point in
-// retaining the rest for the archive.
+// It returns nil while the node is missing data. An incremental backup needs every tombstone, and some may then be
+// lost permanently.
 func (h *RetentionPin) CapturePosition() *ArchivePosition {
 	s := h.store
 	p := &ArchivePosition{ArchivedSegment: ArchivedSegment{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
@@ -119,8 +119,8 @@ func (h *RetentionPin) AdvanceTo(p *ArchivePosition) {
 	b, _ := binary.Append(nil, binary.LittleEndian, retentionPinFileHeader{s.Self.UID, s.Self.Starts, p.ArchivedSegment}) // Fixed sizes always encode.
 	b, _ = binary.Append(b, binary.LittleEndian, p.Horizons)
 	if err := replaceFile(s.cfg.FS, h.filePath(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
-		// The new position could not be saved, so drop the pin. If that fails too, the previous position stays
-		// pinned.
+		// The pin's file cannot be updated, as on a full disk. Stop retaining tombstones for the archive, so that
+		// they do not pile up. If that fails too, the pin stays where it was.
 		_ = h.releaseLocked()
 		return
 	}

@@ -50,8 +50,8 @@ type BackupMetadata struct {
 	Ready      bool `json:"ready"`
 	Partitions int  `json:"partitions"`
 	Lacking    int  `json:"lacking"`
-	// Numbering is the name of the first backup in this sequence of incremental backups. The numbers of two backups
-	// are comparable only within one sequence.
+	// Numbering identifies a series of incremental backups by the name of its first backup. Each series numbers its
+	// backups anew, so sequence numbers are comparable only if Numbering is equal.
 	Numbering string `json:"numbering,omitempty"`
 }
 
@@ -174,9 +174,11 @@ func loadMetadata(fsys vfs.FS, dir string) (n BackupMetadata, err error) {
 	return n, err
 }
 
-// readCheckpointMetadata returns the metadata of a checkpoint of the node uid. It returns the zero BackupMetadata for
-// checkpoints from versions up to 0.2.0, which have none, and for a checkpoint that has been opened as a node. The
-// file is synced before the engine's files are written, so an unparsable file indicates later corruption.
+// readCheckpointMetadata returns the metadata of a checkpoint of the node uid. It returns the zero BackupMetadata
+// if the checkpoint has been opened as a node, or has no metadata file, as in versions up to 0.2.0.
+//
+// An unparsable file is reported as corrupt. A crash cannot cause one, because the file is synced before the
+// checkpoint's data is written.
 func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (BackupMetadata, error) {
 	text, err := readFile(fsys, path.Join(dir, metadataFileName))
 	switch {
@@ -332,7 +334,7 @@ func NewestByEpoch(dirs []*DirSummary) *DirSummary {
 // backups being restored.
 //
 // It omits the partitions that later gained an owner without a data transfer, as happens when a node joins an empty
-// cluster.
+// cluster. Those partitions were empty at that time, so whatever c holds for them is obsolete.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }
@@ -378,8 +380,8 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 	c.Lacking = max(metadata.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
 	case metadata.Ready:
-		// Treat the data as current at the time of the backup. That is safe here, because a majority had confirmed
-		// that the node's data directory was not an old copy.
+		// The time of the backup is also the time of its data, because a majority had confirmed that the node was
+		// not running on an old copy of its directory.
 		c.Taken = metadata.Taken
 		c.Estimated = false
 	case s.Clock.StampAtStartup() > 0:

@@ -44,7 +44,7 @@ type DataLossTracker struct {
 	// recovered their data yet. It is nil if there are none.
 	unwritable atomic.Pointer[ring.Set]
 
-	markingStale run.Semaphore // guards markedStale, and is held while the mark is written to disk
+	markingStale run.Semaphore // held throughout MarkStaleDirectory; guards markedStale
 	markedStale  bool
 }
 
@@ -61,8 +61,8 @@ type DataLoss struct {
 
 // MinRecoveryDelay returns the minimum time between a data loss and its recovery. The delay has two purposes:
 //   - It lets every clock pass the timestamps of the lost records, which may be up to MaxClockOffset in the future.
-//   - It lets a quick read rely on a replica's earlier answer. If the read takes less than the delay, the replica
-//     cannot have both lost data and recovered between two of the read's requests.
+//   - A read that asks a replica twice within this time knows that the replica has not lost data and recovered in
+//     between.
 func (d *DataLossTracker) MinRecoveryDelay() time.Duration {
 	return max(2*d.store.life.MaxClockOffset, time.Second)
 }
@@ -166,9 +166,8 @@ func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 	}
 	err := s.Horizons.ResetHorizons(partitions)
 	if err == nil && partitions.Len() > 0 {
-		// Stop keeping tombstones for a later upload to the archive. That upload would need all of them, but the
-		// lost data may have included some. Recovery cannot fetch those again if the other owners have already
-		// purged them.
+		// Stop keeping tombstones for the archive's next incremental backup, which is valid only if it has every
+		// delete. This node may have lost tombstones that the other owners have already purged.
 		err = s.Hold.Release()
 	}
 	if err == nil {
@@ -201,8 +200,8 @@ func (d *DataLossTracker) RecoveryDelay(l DataLoss) time.Duration {
 
 // ClearLossesOfUnownedPartitions clears the data loss markers of partitions that this node does not store.
 func (d *DataLossTracker) ClearLossesOfUnownedPartitions() error {
-	// Block epoch changes. Otherwise this node could become the owner of a partition between the ownership check
-	// and the clearing. It would then treat the partition's incomplete data as complete.
+	// Block epoch changes. Otherwise this node could gain a partition just before its data loss marker is cleared,
+	// and would treat the incomplete data as complete.
 	d.store.changing.Lock()
 	defer d.store.changing.Unlock()
 	ranges := d.store.tree.Damaged()
@@ -288,8 +287,8 @@ func (d *DataLossTracker) loadSystemKeys() error {
 				return err
 			}
 		default:
-			// Record that system keys were lost. The new record needs a higher version than any existing one. If
-			// the existing version is unreadable, the current time is the best guess.
+			// Write a flag which says that system keys were lost. Its timestamp must be higher than any earlier
+			// version of the flag. That version may be unreadable, so use at least the current time.
 			old, _, _ := s.tree.ReadToken(lsm.SystemToken, []byte(keyMetadataLost))
 			mark := systemKeyRecord(flagKeyUpdate(keyMetadataLost), lsm.Value, max(old.Max.Stamp+1, vclock.NewStamp(s.life.Clock())))
 			if err := s.tree.ApplySync([]lsm.Record{mark}); err != nil {
@@ -379,7 +378,7 @@ func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	case !isAsync && wasAsync:
 		err = s.Keys.Remove(keyAsyncSync)
 		if errors.Is(err, lsm.ErrNoSpace) {
-			err = nil // The disk is full, so leave it to the next start to remove the flag for asynchronous syncing.
+			err = nil // The disk is too full to record that writes are synced again. The next start retries.
 		}
 	}
 	d.asyncSync = isAsync && err == nil
@@ -398,8 +397,8 @@ func (d *DataLossTracker) close() error {
 // recovering the data.
 //
 // A replacement rejects client writes to a partition until it has recovered that partition. The old node may still
-// be running. If both nodes counted as the same owner, two quorums could have no node in common. After recovery,
-// enough owners know that the old node was replaced.
+// be running. If both nodes counted as the same owner, two quorums could have no node in common. After recovery, so
+// many owners know of the replacement that no quorum can count the old node.
 func (d *DataLossTracker) IsReplacingLostNode() bool { return d.unwritable.Load() != nil }
 
 func (d *DataLossTracker) isUnwritable(partition int) bool {
@@ -431,8 +430,8 @@ func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]SystemKeyUpdat
 		}
 	}
 	s.JoinFence.MarkHasData()
-	// Treat the metadata as lost, because this node does not know which writes and Paxos ballots its predecessor
-	// promised to reject.
+	// The node being replaced may have promised to reject certain writes and Paxos ballots. This node does not know
+	// those promises, so it acts as if it had lost the system keys that store them.
 	d.keysLost.Store(true)
 	d.updateUnwritablePartitions(place)
 	d.signalLoss()

@@ -12,12 +12,16 @@ import (
 )
 
 const (
-	keyLogFloors = "archive/floors" // the savedTimestampBounds, as JSON
-	// keyLateWrite is the prefix of the system keys that record how old a late write was, for example a delivered
-	// hint. The key "archive/late/10" means that a write's timestamp was below UnarchivedTimestampBounds.threshold
-	// by less than 2^10.
+	// keyLogFloors is the system key that tells a restarted node how old its unarchived records can be. It holds a
+	// savedTimestampBounds as JSON.
+	keyLogFloors = "archive/floors"
+	// keyLateWrite is the prefix of the system keys that record the arrival of writes with old timestamps, such as
+	// delivered hints. The suffix gives the age: after a crash, "archive/late/10" makes the upload to the archive
+	// begin 2^10 timestamp units earlier.
 	keyLateWrite = "archive/late/"
-	// maxLogFloors limits the length of UnarchivedTimestampBounds.saved. At the limit, the second oldest entry is dropped.
+	// maxLogFloors limits the length of UnarchivedTimestampBounds.saved, which has one entry per stream while the
+	// archive has a gap. At the limit the second oldest entry is dropped, because the oldest says how far back the
+	// gap reaches.
 	maxLogFloors = 8
 )
 
@@ -37,12 +41,14 @@ type UnarchivedTimestampBound struct {
 // advancing while an owner is down.
 //
 // Hinted handoff or repair may later write a record that is older than a saved bound. The same WAL batch then also
-// writes a marker, from which LoadFromDisk learns how far to lower the bound. The marker is a system key whose version is
-// the current threshold. Its name ends in the bit length of (threshold - the record's timestamp).
+// writes a marker, from which LoadFromDisk learns how far to lower the bound. The marker is a system key. Its
+// version is the value of the field threshold, and its name says how much older the record is, rounded up to a
+// power of two.
 type UnarchivedTimestampBounds struct {
 	store *Store
-	// threshold is the timestamp up to which an incoming record counts as late. Late records are noted on disk, so
-	// that the upload after a crash includes them. threshold never decreases, and is at least every Stamp in saved.
+	// threshold is the timestamp up to which an incoming record counts as late. After a crash, the node archives
+	// only recent records, so a late record needs a marker on disk to be included. threshold never decreases, and
+	// no saved bound exceeds it.
 	threshold atomic.Uint64
 
 	saving run.Semaphore // guards saved
@@ -50,8 +56,8 @@ type UnarchivedTimestampBounds struct {
 }
 
 type savedTimestampBounds struct {
-	// Starts is the node's start count when Floors was saved. Only the very next start may use Floors, because a
-	// process in between may have written old records without tracking them.
+	// Starts is the node's start count when this struct was saved. Only the very next start may trust the timestamp
+	// bounds. A run in between may have stored older records without lowering the bounds.
 	Starts uint64
 	Floors []UnarchivedTimestampBound
 }
@@ -68,8 +74,8 @@ func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 		return nil
 	}
 	l.saved = state.Floors
-	// Save the bounds again, because a starting node trusts only bounds that its immediately preceding run saved.
-	// If this write fails, the next start ignores the bounds, which is safe.
+	// Save the loaded timestamp bounds under this run's start count, or the next start would ignore them. A failure
+	// is safe, and only makes the node upload more after a crash.
 	_ = l.writeLocked()
 
 	floors := slices.Clone(l.saved)
@@ -88,18 +94,17 @@ func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 	return floors
 }
 
-// RaiseLateWriteThreshold prepares for saving stamp as a lower bound on the timestamps of unarchived records. From
-// now on, any write at or below stamp is noted on disk as an exception. The call then waits until the archiver has
-// seen all earlier writes. It must not be called concurrently.
+// RaiseLateWriteThreshold makes every future write with a timestamp up to stamp leave a marker on disk, so that it
+// is still archived after a crash. It then waits until the archiver has seen all earlier writes. Call it before
+// passing stamp to Save. It must not be called concurrently.
 func (l *UnarchivedTimestampBounds) RaiseLateWriteThreshold(stamp uint64) error {
 	l.threshold.Store(max(l.threshold.Load(), stamp))
 	return l.store.AwaitWriteObservers()
 }
 
 // Save durably records a lower bound on the timestamps of unarchived records, replacing any earlier bound for
-// bound.Stream. The caller must first take these steps, in order:
-//  1. Call RaiseLateWriteThreshold(bound.Stamp).
-//  2. Choose the log position bound.Through.
+// bound.Stream. The caller must call RaiseLateWriteThreshold(bound.Stamp) before it chooses the log position
+// bound.Through. Each record below the bound is then either in the archived log or noted on disk.
 //
 // Save does nothing if the node is missing data, or has lost any since the caller called Store.EpochAndLossCount.
 // Recovery bypasses the WAL, so it could store a record older than the bound without anyone noticing.
@@ -136,9 +141,9 @@ func (l *UnarchivedTimestampBounds) writeLocked() error {
 	return l.store.Keys.Set(BytesKeyUpdate(keyLogFloors, text))
 }
 
-// appendLateWriteMarker appends a marker record to batch if any of its timestamps is at or below threshold. After a
-// crash, the node uploads only recent records to the archive, and would miss such an old one. The marker says how
-// much further back that upload must begin. The caller must have entered Store.barrier.
+// appendLateWriteMarker appends a marker to batch if any record in the batch has a timestamp at or below threshold.
+// After a crash, the node normally uploads only newer records to the archive. The marker says how much further back
+// that upload must begin. The caller must be registered in Store.barrier as a write in progress.
 func appendLateWriteMarker(batch []lsm.Record, threshold uint64) []lsm.Record {
 	lowest := threshold + 1
 	for i := range batch {

@@ -39,17 +39,17 @@ func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord)
 	incoming.Value = bytes.Clone(r.Value)
 	s.siblingCleanups.TryGo(func() {
 		if !inMemory {
-			// Go through the same queue as client reads, so that a burst of these reads cannot saturate the disk
-			// and delay the WAL. If the read fails, own stays empty and the cleanup does nothing.
+			// Read the local record through the same queue as client reads, so that a burst of proposals cannot
+			// saturate the disk and delay the WAL. If the read fails, no sibling is dropped.
 			own, _ = s.ReadWithDeadline(incoming.Key, run.Now().Add(s.life.MaxRequest))
 		}
 		s.dropResurrectedSiblings(epoch, incoming, own)
 	})
 }
 
-// dropResurrectedSiblings finds the values in a Paxos no-op proposal that a local write had already overwritten,
-// and stores the merged record without them. It writes nothing if there are none, or if the tombstone GC horizon
-// has changed since the local record was read.
+// dropResurrectedSiblings removes values that a local write had overwritten, but that Paxos has brought back by
+// proposing them again in incoming. It writes nothing if there are none, or if the tombstone GC horizon has changed
+// since the local record was read.
 func (s *Store) dropResurrectedSiblings(epoch uint64, incoming replica.KeyRecord, own LocalRecord) {
 	merged, dropped := paxos.MergeDroppingReplacedValues(incoming.Record, own.Record)
 	if !dropped {

@@ -34,9 +34,9 @@ type LocalRecord struct {
 	MayHaveExpired bool
 }
 
-// MayBeChangedByPaxos reports whether an unfinished Paxos round may still change the record, so that a quorum read must
-// resolve it first. The record may be a proposal that no majority accepted, or a write that Paxos is about to
-// replace with an older value.
+// MayBeChangedByPaxos reports whether an unfinished Paxos round may still change the record, so that a quorum read
+// must resolve it first. The record may be a proposal that no majority accepted. It may also be a write that a
+// proposer has not seen, and will overwrite by proposing the key's previous value again.
 func (c *LocalRecord) MayBeChangedByPaxos() bool {
 	return c.NeedsConfirmationForRead(&replica.Request{})
 }
@@ -56,9 +56,9 @@ func (c *LocalRecord) NeedsConfirmationForRead(q *replica.Request) bool {
 	if (c.Contested && defences.ContestedReads) || (c.Missed && !q.Repair) {
 		return true
 	}
-	// A value proposed by Paxos is final only once a majority has accepted it, so it needs confirmation while the
-	// key has an unfinished Paxos round. It also does if promises were discarded during the read, because one of
-	// them may have belonged to such a round.
+	// A value proposed by Paxos is final only once a majority has accepted it. Confirm it if the key has an
+	// unfinished Paxos round. A promise that was discarded during the read may have belonged to such a round, so it
+	// counts too.
 	return (c.Contested || c.PromiseDropped) && paxos.HasValueProposedByPaxos(&c.Record)
 }
 

@@ -67,8 +67,8 @@ type Archiver struct {
 		// uploadedUntil is the latest restorable time according to the uploaded log segments. It may lag behind
 		// reportedUntil, because idle nodes report their progress without uploading anything.
 		uploadedUntil int64
-		// streams identifies the gapless sequence of log segments that each member was uploading at the last Status
-		// call. If an ID is absent at the next call, that member may have crashed.
+		// streams holds the IDs of the log streams that the members were uploading at the last Status call. If a
+		// stream has ended by the next call, its member may have crashed.
 		streams []uint64
 	}
 }
@@ -150,7 +150,7 @@ func (a *Archiver) Close(ctx context.Context) error {
 var errWritesDropped = errors.New("kvstore: the bucket has not kept up with the writes, " +
 	"and this node could not make up for them before it stopped")
 
-// StopRetrying makes Close return at its next error.
+// StopRetrying makes Close give up when an upload fails, instead of retrying until the bucket is available.
 func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }
 
 // releaseTombstonesOnLowDisk stops retaining tombstones for the archive if archiving is stuck and disk space is low.
@@ -173,9 +173,9 @@ func (a *Archiver) releaseTombstonesOnLowDisk() {
 // newPacer returns a function that a job calls between its steps. The function pauses as long as the store's
 // throttle requires.
 func (a *Archiver) newPacer(ctx context.Context) (pauseBetweenSteps func(pace.JobKind) error) {
-	// A job pauses in proportion to how long its last step took. After less than shortestStep of work, a pause is
-	// not worth a timer. A step counts as at most longestStep, because the rest was probably spent waiting for the
-	// bucket.
+	// To leave resources for client calls, a background job pauses in proportion to the time that it has just
+	// worked. Work shorter than shortestStep is not worth a timer. Time beyond longestStep is ignored, because it
+	// was probably spent waiting for the bucket.
 	const (
 		shortestStep = 250 * time.Microsecond
 		longestStep  = 4 * time.Millisecond

@@ -26,8 +26,9 @@ func (o *Owner) verifyOldWriteWithOwners(w *store.WriteBatch, deadline time.Time
 	if err != nil {
 		return err
 	}
-	// Decide when to stop asking other owners. One answer is normally enough. For a read repair, keep asking until
-	// an owner confirms the record, because the reader has just seen it at one of them.
+	// suffices reports whether enough other owners have been asked for their record of the key. One answer is
+	// normally enough. If the incoming write is a read repair, keep asking until an owner has that write, because
+	// the reader has just seen it at one of them.
 	suffices := func(remote replica.Record) bool {
 		known, err := replica.Join(own.Record, remote)
 		return w.Source != replica.WrittenBack || err != nil || containsWritesUpTo(known, late.Record, before.Promised)
@@ -42,8 +43,8 @@ func (o *Owner) verifyOldWriteWithOwners(w *store.WriteBatch, deadline time.Time
 	}
 	toStore := remote
 	if late.Causal {
-		// The late record may contain a sibling that has since been deleted, and this node may have purged the
-		// tombstone. Merge with the owners' current records first, so that the sibling does not come back.
+		// The incoming record is old, so one of its siblings may since have been deleted and the tombstone purged.
+		// Merge it with the owners' current records first, so that the sibling does not come back.
 		toStore, err = replica.Join(known, late.Record)
 		if err != nil {
 			return errs.Damaged

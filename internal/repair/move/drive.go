@@ -76,8 +76,8 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 	s := m.pollMembers(m.life.Context(), v)
 	switch next, _, err := s.planOwnersAndStandbys(); {
 	case next != nil && !v.Roles:
-		// Choosing owners automatically needs a newer cluster format, so this proposal includes the upgrade. If a
-		// member's software is too old for it, carry on with ordinary rebalancing.
+		// This epoch is the first to divide the members into owners and standbys, so it also upgrades the cluster's
+		// format. If a member's software is too old for that, continue below without assigning those roles.
 		err = m.cluster.ProposeEpoch(m.life.Context(), v, next)
 		if !errors.Is(err, topology.ErrOlderMembers) {
 			return nil
@@ -129,8 +129,9 @@ func rankAmongProposers(v *cluster.View) int {
 	return -1
 }
 
-// epochResumingDeferredJoins returns an epoch that unblocks the new nodes of an abandoned membership change, or nil
-// if there are none. Those nodes were being held back in order to join together, and can then join one by one.
+// epochResumingDeferredJoins cleans up after an abandoned membership change. Such a change makes its new nodes
+// wait, so that they can join together. The returned epoch lets them join on their own. It is nil if no node was
+// left waiting.
 func (m *Mover) epochResumingDeferredJoins(v *cluster.View) (next *topology.Epoch) {
 	own := joinsDeferredByThisNode(v)
 	m.mu.Lock()

@@ -28,7 +28,8 @@ type partitionCursor struct {
 	firstSourceUID uint64
 	// horizon is the partition's tombstone GC state, which this node inherits from the old owners:
 	//   - Promised is the highest timestamp up to which any old owner rejects new writes.
-	//   - Recorded is the lowest GC horizon among the owners that sent the bulk of a page.
+	//   - Recorded is the GC horizon of the owner that was the main source of the data. If pages had different main
+	//     sources, it is the lowest of their horizons.
 	horizon replica.Horizon
 }
 
@@ -58,8 +59,8 @@ type replyBuffer struct {
 	records []replica.KeyRecord
 }
 
-// replyBufferPool recycles the buffers of stored pages. A new node has a small heap, so without the pool the
-// garbage collector would run every few pages.
+// replyBufferPool recycles a page's buffer once the page has been written to disk. A new node has a small heap, so
+// without the pool the garbage collector would run every few pages.
 var replyBufferPool = sync.Pool{New: func() any { return new(replyBuffer) }}
 
 // free recycles the page's buffer. The page's records must not be used afterwards.
@@ -69,9 +70,11 @@ func (pg *streamedPage) free() {
 	}
 }
 
-// ownersToStreamFrom returns the partition's old owners that are not lost, in the order in which to ask them. The
-// first sends most of the data. This node is preferred, then an owner in this data centre that is handing the
-// partition over, then other nearby owners.
+// ownersToStreamFrom returns the nodes that owned the partition before the move, except any that were declared
+// lost. The first supplies most of the data, so they are sorted by preference:
+//   - this node, if it already has a replica
+//   - an owner in this data centre that is handing the partition over
+//   - the other owners, nearby ones first and slow or unreachable ones last
 func ownersToStreamFrom(v *cluster.View, partition int) []cluster.Target {
 	lost := func(t cluster.Target) bool { return v.Standing(v.Ring.Index(t.ID)).Lost }
 	rank := func(t cluster.Target) int {
