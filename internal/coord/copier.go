@@ -1,8 +1,6 @@
 package coord
 
 import (
-	"strings"
-
 	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/store"
 )
@@ -18,27 +16,10 @@ const (
 	Packed ResultAllocationMode = true
 )
 
-// A resultCopier copies keys and values out of pooled reply buffers, so that the caller of a multi-key read or scan
-// can keep them.
+// A resultCopier copies values out of pooled reply buffers, so that the caller of a multi-key read can keep them.
 type resultCopier struct {
 	packing ResultAllocationMode
-	keys    strings.Builder
 	values  owner.Arena // never freed, because the caller keeps the values
-}
-
-func (c *resultCopier) reserveKeyBytes(keyBytes int) {
-	if c.packing == Packed {
-		c.keys.Grow(keyBytes)
-	}
-}
-
-func (c *resultCopier) copyKey(key []byte) string {
-	if c.packing == Unpacked {
-		return string(key)
-	}
-	from := c.keys.Len()
-	c.keys.Write(key)
-	return c.keys.String()[from:]
 }
 
 func (c *resultCopier) copyValue(value []byte) []byte {

@@ -55,7 +55,7 @@ type Scan struct {
 	failureCounts map[uint64]int
 	// olderVersion holds the UIDs of the owners whose software is too old to send smaller pages or to omit values.
 	olderVersion map[uint64]bool
-	// lent holds the reply buffers that the latest page's values point into. It is used only if the scan's
+	// lent holds the reply buffers that the latest page's records point into. It is used only if the scan's
 	// allocation mode is Packed.
 	lent []*owner.Arena
 }
@@ -71,8 +71,8 @@ type ScanQuery struct {
 	After string
 	// Detail says how much of each value is returned.
 	Detail owner.ValueTruncation
-	// Packing says whether the keys and values of a page share memory. Packed values are valid only until the next
-	// call of NextPage or Free.
+	// Packing says whether the keys and values of a page share memory. If Packed, they are valid only until the
+	// next call of NextPage or Free.
 	Packing ResultAllocationMode
 	// ShortFirstPage requests a small first page when scanning a key group, for a caller that may want only a few
 	// items.
@@ -100,7 +100,7 @@ func (c *Coordinator) NewScan(level Level, q ScanQuery) *Scan {
 // ValueTruncation returns how much of each value the scan returns.
 func (s *Scan) ValueTruncation() owner.ValueTruncation { return s.detail }
 
-// Free recycles the memory of the latest page's values if the scan is Packed. Calling it is optional.
+// Free recycles the memory of the latest page's keys and values if the scan is Packed. Calling it is optional.
 func (s *Scan) Free() {
 	for _, m := range s.lent {
 		m.Free()

@@ -3,6 +3,7 @@ package coord
 import (
 	"bytes"
 	"slices"
+	"unsafe"
 
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord/owner"
@@ -40,8 +41,6 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 	var r replica.Read
 	var joined replica.Record
 	records = scannedSlices.Get(len(pages[0].Records))[:0]
-	copies := resultCopier{packing: s.packing}
-	copies.reserveKeyBytes(pages[0].keyBytes)
 	for {
 		var key []byte
 		var rec *replica.Record
@@ -71,9 +70,11 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 		}
 		records = append(records, ScannedRecord{})
 		added := &records[len(records)-1]
-		added.Key = copies.copyKey(key)
 		added.Record = *rec
-		if s.packing == Unpacked {
+		if s.packing == Packed {
+			added.Key = unsafe.String(unsafe.SliceData(key), len(key))
+		} else {
+			added.Key = string(key)
 			added.Value = store.CloneValue(rec.Value)
 		}
 	}

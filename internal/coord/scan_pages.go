@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -28,14 +29,12 @@ type scanPage struct {
 	incoming    bool         // the owner is still receiving the partition in a move
 	maxBytes    int          // the size limit in the request for this page
 	omitsValues bool         // another owner's page has the values; see owner.PageOptions.OmitValues
-	keyBytes    int
-	bytes       int // total size of the keys and values
+	bytes       int          // total size of the keys and values
 }
 
-// computeSizes sets p.keyBytes and p.bytes from the page's records.
-func (p *scanPage) computeSizes() {
+// computeSize sets p.bytes from the page's records.
+func (p *scanPage) computeSize() {
 	for i := range p.Records {
-		p.keyBytes += len(p.Records[i].Key)
 		p.bytes += len(p.Records[i].Key) + len(p.Records[i].Value)
 	}
 }
@@ -82,7 +81,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 			done := func(got replica.ScanReply, err error) {
 				p := scanPage{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.MaxBytes()}
 				p.omitsValues = form.OmitValues
-				p.computeSizes()
+				p.computeSize()
 				// Measure the owner's latency only on pages that took little work. A reply that omits the values
 				// may be small even though the owner read a whole page of records.
 				isFullWithoutValues := form.OmitValues && got.More && !form.Short
@@ -306,7 +305,8 @@ func (s *Scan) rereadRecords(ctx context.Context, records []ScannedRecord, index
 		if failed.Load() != nil {
 			return
 		}
-		got, err := s.coord.get(ctx, records[i].Key, s.level)
+		// Copy the key, because read repair may use it after the page's memory has been recycled.
+		got, err := s.coord.get(ctx, strings.Clone(records[i].Key), s.level)
 		if s.detail != owner.Values {
 			// Copy the truncated value, so that it does not keep the whole value in memory.
 			got = copyAsGetResult(s.detail.TruncateValues(got.Record), 0)

@@ -81,7 +81,7 @@ func (c *clientCall) execute() wire.Reply {
 		c.timerless.Context = c.conn.ctx // Cancel reads when the client disconnects.
 	}
 	var ctx context.Context = &c.timerless
-	if c.q.Op != wire.Get && c.q.Op != wire.Write {
+	if !coordinatorEnforcesDeadline(c.q.Op) {
 		timed, cancel := context.WithDeadline(c.timerless.Context, c.timerless.Until)
 		defer cancel()
 		ctx = timed
@@ -100,6 +100,11 @@ func (c *clientCall) execute() wire.Reply {
 	}
 	c.redactConflictError(p.Err)
 	return p
+}
+
+// coordinatorEnforcesDeadline reports whether op ends at its deadline even if its context has no timer.
+func coordinatorEnforcesDeadline(op wire.Op) bool {
+	return op == wire.Get || op == wire.Write || op == wire.Mutate || op == wire.Scan
 }
 
 // runInSession calls work in the client's session, if the request has one, and adds the updated session to the

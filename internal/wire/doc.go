@@ -3,6 +3,7 @@
 //	operations, cluster layout              ops.go
 //	requests, replies                       message.go
 //	fast encoding of single-value results   simple.go
+//	memory of small decoded results         blocks.go
 //	messages for client watches             watch.go
 //	polls between nodes for changed keys    link.go
 //	JSON bodies                             json.go

@@ -46,6 +46,10 @@ func appendVersion(b []byte, v *vclock.Version) []byte {
 type decoder struct {
 	b   []byte
 	err error
+	// packsResults lets the small keys and values of results share allocations. They use separate blocks, because
+	// callers often keep only the keys.
+	packsResults bool
+	keys, values blockAllocator
 }
 
 func (r *decoder) markMalformed() {
@@ -109,8 +113,9 @@ func (r *decoder) readBytesNoCopy() []byte {
 }
 
 // readBytes reads a length-prefixed byte string and returns a copy, or nil if the string is empty.
-func (r *decoder) readBytes() []byte {
-	view := r.readBytesNoCopy()
+func (r *decoder) readBytes() []byte { return cloneOrNil(r.readBytesNoCopy()) }
+
+func cloneOrNil(view []byte) []byte {
 	if len(view) == 0 {
 		return nil
 	}

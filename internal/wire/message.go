@@ -94,7 +94,7 @@ type Reply struct {
 	// ClockReading is the node's uptime, from which the client computes write deadlines. It is set only in replies
 	// to AwaitLayout, and when a write is refused for missing its deadline.
 	ClockReading time.Duration
-	// Lender, if not nil, owns the memory of the values in Results. It is not sent.
+	// Lender, if not nil, owns the memory of the keys and values in Results. It is not sent.
 	Lender interface{ Free() }
 
 	// reader selects whether the reply's error messages name Go options or kvctl flags. It is not sent.
@@ -136,8 +136,8 @@ func FreeEntries(entries []RequestEntry) { entrySlices.Put(entries) }
 // NewResults returns n zeroed results from a pool. The caller should release them with Reply.Free.
 func NewResults(n int) []Result { return resultSlices.Get(n) }
 
-// Free returns p.Results to its pool and sets it to nil. The keys that it referred to remain valid, and so do the
-// values unless they belong to p.Lender.
+// Free returns p.Results to its pool and sets it to nil. The keys and values that it referred to remain valid
+// unless they belong to p.Lender.
 func (p *Reply) Free() {
 	if p.Lender != nil {
 		p.Lender.Free()
@@ -264,6 +264,7 @@ func DecodeReply(b []byte) (p Reply, err error) {
 	p.Number = r.readUvarint()
 	p.Body = r.readBytes()
 	p.Results = NewResults(r.readListLength(len(b) / minResultBytes))
+	r.packsResults = len(p.Results) >= minResultsToPack
 	for i := 0; i < len(p.Results) && r.err == nil; i++ {
 		r.readResult(&p.Results[i])
 	}

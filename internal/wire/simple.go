@@ -65,11 +65,11 @@ func (r *decoder) tryReadSimpleResult(it *Item) bool {
 	}
 	r.b = ahead.b
 	it.Found = true
-	it.Key = string(key)
+	it.Key = r.copyResultKey(key)
 	it.Version.Past.Floor.Stamp = binary.BigEndian.Uint64(version[simpleFloorAt:])
 	it.Version.Past.Floor.Actor = binary.BigEndian.Uint64(version[simpleFloorAt+8:])
 	it.Modified = int64(modified)
 	it.Expires = int64(expires)
-	it.Value = r.readBytes()
+	it.Value = r.copyResultValue(r.readBytesNoCopy())
 	return true
 }
