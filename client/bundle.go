@@ -13,16 +13,21 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A busy client bundles its writes: it sends up to maxBundleWrites concurrent writes to the same owner before it
+// A busy client bundles its writes: it sends a number of concurrent writes to the same owner before it
 // uses another owner. Writes that go through one node share system calls and disk syncs. Each process prefers the
 // nodes in its own random order, so that the load of many processes is spread evenly.
 const (
 	// minWritesToBundle is the number of in-flight writes at which the client starts sending them to the same node.
 	// Fewer writes would gain little.
 	minWritesToBundle = 8
-	// maxBundleWrites is how many concurrent writes the client sends to its preferred node before it uses another
-	// node. A higher limit would gain little, and more writes would stall if the node hung.
-	maxBundleWrites = 32
+	// maxBundleWeight is the total weight of the concurrent calls that the client sends to its preferred node before
+	// it uses another node. A higher limit would gain little, and more calls would stall if the node hung.
+	maxBundleWeight = 64
+	// plainWriteWeight is the weight of a put or delete.
+	plainWriteWeight = 2
+	// strongCallWeight is the weight of a Touch or Mutate. Such calls are spread over the two phases of Paxos, so it
+	// takes twice as many of them to share a system call or a sync equally well.
+	strongCallWeight = 1
 	// A batch of up to maxBundledBatchKeys keys is sent to as few nodes as possible. Larger batches are faster when
 	// spread over several nodes.
 	maxBundledBatchKeys = 128
@@ -138,12 +143,11 @@ func (t *routingTable) findSubBatchAtOwner(subBatches []nodeSubBatch, keyHash ui
 }
 
 // choosePreferredReplica picks the replica on which to concentrate writes. It returns the first eligible one, in the
-// client's order of preference, that has fewer than maxBundleWrites writes in flight. It returns nil if there is
-// none.
+// client's order of preference, whose bundle is not full. It returns nil if there is none.
 func choosePreferredReplica(routes []*route, owners []int32, isEligible func(owner int32) bool) (best *route) {
 	for _, i := range owners {
 		r := routes[i]
-		if r == nil || !r.Bundles || r.health.writes.Load() >= maxBundleWrites {
+		if r == nil || !r.Bundles || r.health.bundleWeight.Load() >= maxBundleWeight {
 			continue
 		}
 		if (best == nil || r.health.rank < best.health.rank) && isEligible(i) {
@@ -157,11 +161,13 @@ func choosePreferredReplica(routes []*route, owners []int32, isEligible func(own
 // prefers to send them all to the same node.
 func (t *task) runBundledIfPossible(q *wire.Request, attempt func(*route) error) error {
 	mayBundle := false
+	weight := int32(plainWriteWeight)
 	switch {
 	case q.Session != nil:
 	case q.Touch, q.Op == wire.Mutate && canAnyOwnerCoordinate(&q.RequestEntry):
 		mayBeHot := t.client.bundling.strongKeys.recordKeyUse(t.token)
 		mayBundle = !mayBeHot
+		weight = strongCallWeight
 	case q.Op == wire.Write:
 		mayBundle = canAnyOwnerCoordinate(&q.RequestEntry)
 	}
@@ -172,8 +178,8 @@ func (t *task) runBundledIfPossible(q *wire.Request, attempt func(*route) error)
 	defer t.client.bundling.writes.Add(-1)
 	t.bundled = underWay >= minWritesToBundle && t.client.mayChooseAnyReplica()
 	return t.runWithRetries(func(r *route) error {
-		r.health.writes.Add(1)
-		defer r.health.writes.Add(-1)
+		r.health.bundleWeight.Add(weight)
+		defer r.health.bundleWeight.Add(-weight)
 		return attempt(r)
 	})
 }

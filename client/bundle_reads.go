@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 
 	"example.com/kvstore/internal/base/group"
@@ -8,9 +9,14 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// bundledReadWeight is how much a multi-key read adds to a node's count of in-flight writes. The weight makes the
-// client turn to another node after 16 such reads, which is as many as a node runs concurrently for one connection.
-const bundledReadWeight = maxBundleWrites / 16
+// shortReadsOfOlderNodes is how many multi-key reads a node up to version 0.6.0 runs concurrently for one connection.
+const shortReadsOfOlderNodes = 4
+
+// shortReadWeight returns the weight of a multi-key read in a bundle. A bundle is full with as many reads as the node
+// runs concurrently, because further reads would wait there while other nodes are idle.
+func (r *route) shortReadWeight() int32 {
+	return max(maxBundleWeight/cmp.Or(r.ShortReads, shortReadsOfOlderNodes), 1)
+}
 
 // runBundledRead is like runWithRetries, for a short read of many keys that any owner of the given key hash may
 // coordinate. A busy client sends such reads to the same node, as it does with writes.
@@ -22,8 +28,9 @@ func (t *task) runBundledRead(token uint64, attempt func(*route) error) error {
 		t.token = token
 	}
 	return t.runWithRetries(func(r *route) error {
-		r.health.writes.Add(bundledReadWeight)
-		defer r.health.writes.Add(-bundledReadWeight)
+		weight := r.shortReadWeight()
+		r.health.bundleWeight.Add(weight)
+		defer r.health.bundleWeight.Add(-weight)
 		return attempt(r)
 	})
 }

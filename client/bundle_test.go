@@ -199,8 +199,9 @@ func TestStrongCallsAreBundledUnlessTheirKeysAreHot(t *testing.T) {
 				return counts
 			}
 			cl := c.Client(nil)
-			require.Equal(t, []int{32, 32, 32}, callsByNode(cl, keys))
-			require.Equal(t, []int{96, 0, 0}, callsByNode(cl, keys), "the same keys again")
+			require.Equal(t, 64, slices.Max(callsByNode(cl, keys)))
+			callsByNode(cl, keys)
+			require.Equal(t, []int{96, 0, 0}, callsByNode(cl, keys), "the same keys a third time")
 			require.Equal(t, []int{96, 0, 0}, callsByNode(c.Client(nil), slices.Repeat(keys[:1], 96)), "one key")
 		}
 	})

@@ -219,7 +219,12 @@ func (t *task) send(k *call, r *route, op wire.Op) error {
 func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 	r := k.routes[0]
 	slow := k.sentAt[0] + slowThreshold(max(r.health.meanLatency(), r.peer.RoundTrip()))
-	k.wakeAt.Store(int64(slow))
+	firstCheck := slow
+	if mutates {
+		// A write is never hedged, so there is nothing to do until its node may count as unresponsive.
+		firstCheck += unresponsiveAfter
+	}
+	k.wakeAt.Store(int64(firstCheck))
 	t.client.sweeper.wake()
 	for {
 		if ended := t.ctx.Done(); ended == nil {

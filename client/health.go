@@ -50,9 +50,9 @@ type nodeHealth struct {
 	// rank is a random number that orders the nodes. A busy client concentrates its writes on the lowest-ranked
 	// nodes, so that the writes share disk syncs.
 	rank uint64
-	// writes counts this node's in-flight writes, of the kind that any replica could have coordinated. At
-	// maxBundleWrites, the client prefers another replica. Some multi-key reads count too; see bundledReadWeight.
-	writes atomic.Int32
+	// bundleWeight is the total weight of this node's in-flight calls that any replica could have coordinated. At
+	// maxBundleWeight, the client prefers another replica.
+	bundleWeight atomic.Int32
 }
 
 func (h *nodeHealth) isBreakerOpen() bool        { return h.failures.Load() >= maxFailures }

@@ -21,6 +21,10 @@ const (
 // The zero value is ready for concurrent use. A lost update only makes the guess less accurate.
 type recentKeys struct {
 	hashes [recentKeySlots]atomic.Uint64
+	// repeated records whether each slot's key has been used more than once. A key is hot only from its third use.
+	// Among thousands of keys, second uses are common by chance, and each call outside a bundle needs its own system
+	// calls on all owners.
+	repeated [recentKeySlots]atomic.Bool
 	// score is high while many calls repeat a recent key, and all keys then count as hot. Without it, two hot keys
 	// that collide in the hash table would keep evicting each other and never be detected.
 	score atomic.Int32
@@ -28,11 +32,13 @@ type recentKeys struct {
 
 // recordKeyUse records a call on the key with the given hash, and reports whether the key may be hot.
 func (k *recentKeys) recordKeyUse(hash uint64) (mayBeHot bool) {
-	previous := k.hashes[hash%recentKeySlots].Swap(hash)
+	slot := hash % recentKeySlots
+	previous := k.hashes[slot].Swap(hash)
+	wasRepeated := k.repeated[slot].Swap(previous == hash)
 	score := k.score.Load()
 	if previous == hash {
 		k.score.Store(min(score+repeatWeight, 2*fewKeysScore))
-		return true
+		return wasRepeated || score > fewKeysScore
 	}
 	if score > 0 {
 		k.score.Store(score - 1)

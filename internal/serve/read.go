@@ -24,10 +24,11 @@ const (
 	maxReadBytesPerConn = 32 << 20
 	// maxBytesPerRead limits the memory reserved for one read call.
 	maxBytesPerRead = 8 << 20
-	// maxBytesPerShortRead limits the memory reserved for a read that is expected to be small. Such a read is the
-	// first page of a key group's scan, or a GetMany on a connection whose recent values were small. A client sends
-	// a node up to 16 of them concurrently, and all should fit in the connection's budget.
-	maxBytesPerShortRead = maxReadBytesPerConn / 16
+	// maxShortReadsPerConn is how many short reads of one connection run concurrently. A short read is the first
+	// page of a key group's scan, or a GetMany on a connection whose recent values were small.
+	maxShortReadsPerConn = 16
+	// maxBytesPerShortRead limits the memory reserved for a short read.
+	maxBytesPerShortRead = maxReadBytesPerConn / maxShortReadsPerConn
 	// initialSizeEstimate is the value size, in bytes, that is assumed for the first reads of a new connection.
 	initialSizeEstimate = 1 << 20
 	// minSizeEstimate is the smallest value size, in bytes, that is assumed when memory is reserved for a read.

@@ -253,6 +253,7 @@ func (c *clientCall) serveLayoutLongPoll() {
 		wait := until.Sub(run.Now())
 		layout.Clock = s.clock.id
 		layout.Watches = true
+		layout.ShortReads = maxShortReadsPerConn
 		// Only clients with access to all keys may combine separate calls into one request. Otherwise one denied
 		// key would fail the other calls too.
 		layout.Bundles = layout.Bundles && c.conn.caller.HasAll()

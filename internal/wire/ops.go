@@ -153,7 +153,10 @@ type ClusterLayout struct {
 	//   - Conflicts are resolved by last-write-wins.
 	//   - The client may access all keys.
 	Bundles bool
-	Epoch   uint64
+	// ShortReads is how many short reads of many keys the node runs concurrently for one connection. Nodes up to
+	// version 0.6.0 do not report it.
+	ShortReads int32
+	Epoch      uint64
 	// Clock identifies this run of the node's process, and is never 0. Clients send it with each write deadline,
 	// because deadlines are expressed as the process's uptime.
 	Clock uint64
