@@ -18,9 +18,9 @@ import (
 // another owner still has its original directory. If all owners were started from backups, the whole cluster has
 // been restored, and none is stale.
 
-// appendGCHorizons adds the fields to an OpClock reply that let the member uid detect whether its data directory is
-// stale. The first says whether this node was started from a backup. The rest are the tombstone GC horizons of the
-// partitions that both nodes own, run-length encoded as (count, timestamp) pairs.
+// appendGCHorizons extends an OpClock reply, so that its recipient, uid, can detect whether its own data directory
+// is stale. The first added field says whether this node was started from a backup. The rest are the tombstone GC
+// horizons of the partitions that both nodes own, run-length encoded as (count, timestamp) pairs.
 func (c *clockMonitor) appendGCHorizons(reply []byte, uid uint64) []byte {
 	v := c.cluster.View()
 	if v.Node(uid) == nil {
@@ -87,7 +87,8 @@ func (c *clockMonitor) detectStaleDirectory() {
 		}
 		if why := c.staleDirReason(v, v.Nodes[i].UID, &r); why != "" {
 			if err := c.cluster.store.Damage.MarkStaleDirectory(why); err != nil {
-				// Marking the directory as stale failed. Retry with the member's next reading.
+				// Marking the directory as stale failed. Discard the peer's reply, and try again after the next
+				// clock check with that peer.
 				c.dropReading(id)
 				continue
 			}

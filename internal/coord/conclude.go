@@ -40,8 +40,8 @@ func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *paxosBatch) error {
 	if err == errPreempted {
 		return nil
 	}
-	// The error goes to one call, which may have written nothing in this batch. Report an unknown outcome only if
-	// that call's own write may have been stored.
+	// Only the call that started this Paxos phase receives the error, and it may have written nothing. Report an
+	// unknown outcome only if that call's own write may have been stored.
 	failure.Unknown = p.failure.Unknown
 	return failure.ErrorWithCause(err)
 }
@@ -132,9 +132,9 @@ func (b *paxosBatch) summarizeLocked(q *keyQueue) paxos.BatchSummary {
 
 // markWritesSentLocked tells every queued call that the batch is being sent.
 //
-// Calls outside the batch need to know too. A retrying call looks for its receipt in the stored value, to learn
-// whether its earlier attempt took effect (rule: receipts). A value keeps one receipt per node, so this batch may
-// replace the call's receipt. The call must report an unknown outcome in that case, instead of writing twice
+// Calls outside the batch need to know too, because the batch may erase the proof that their earlier attempts took
+// effect. That proof is a receipt in the stored value, which keeps only one per node (rule: receipts). A call that
+// may have lost its receipt must report an unknown outcome instead of writing twice
 // (TestCallThatSitsOutABatchLosesItsReceipt).
 func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 	b.sent = true
@@ -148,13 +148,14 @@ func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 	}
 }
 
-// buildRecordForAccept returns the record for the Paxos accept: the new value together with the causal siblings that it
-// replaces, if they fit the size limit. The siblings must stay stored until the new value is chosen
-// (rule: replace-when-chosen). Otherwise a write could be lost (TestSimLosingBallotKeepsLowWrites):
+// buildRecordForAccept returns the record to send in the Paxos accept. It holds the new value and, if they fit the
+// size limit, the old causal siblings. Owners must keep those siblings until the new value is chosen
+// (rule: replace-when-chosen). Otherwise this could happen (TestSimLosingBallotKeepsLowWrites):
 //
 //  1. A causal write at consistency level One is acknowledged, and only owner A has it.
 //  2. Ballot 10 reads that write and computes a new value. The accept reaches only A, and replaces the write.
 //  3. Owners B and C choose ballot 20, which has seen neither value and overwrites the value of ballot 10.
+//     The acknowledged write is lost.
 func (b *paxosBatch) buildRecordForAccept(record vclock.Set) vclock.Set {
 	whole := b.found.WithReplacedCausalSiblings(record)
 	if len(whole.Siblings) > len(record.Siblings) && len(replica.FromSet(whole).Value) > store.MaxRecordBytes {
@@ -163,9 +164,9 @@ func (b *paxosBatch) buildRecordForAccept(record vclock.Set) vclock.Set {
 	return whole
 }
 
-// removeReplacedSiblings deletes the siblings that a chosen Paxos value replaces, by sending the record again
-// without them. They were kept until now in case the ballot failed. Errors are ignored: the siblings then remain,
-// as if they were concurrent writes.
+// removeReplacedSiblings deletes a key's old siblings after Paxos has chosen its new value. The accept kept them in
+// case the ballot failed, so the value is now sent again without them. Errors are ignored: the siblings then
+// remain, as if they were concurrent writes.
 func (p *paxosPhaseRunner) removeReplacedSiblings(b *paxosBatch, record vclock.Set) {
 	if len(b.buildRecordForAccept(record).Siblings) > len(record.Siblings) {
 		_ = p.coord.replicatePaxosResult(p.ctx, &QuorumFailure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
@@ -175,13 +176,13 @@ func (p *paxosPhaseRunner) removeReplacedSiblings(b *paxosBatch, record vclock.S
 // recordFailedAcceptLocked records a failed Paxos accept in each call that wrote in the batch. mayBeStored means that
 // an owner may have stored the batch's record anyway.
 //
-// If a newer put reached a majority first, the calls are also told that nobody read their writes, and may safely
-// run again (TestSimOvertakenUpdateRunsAgain). They could not find that out later, because the put erases the
-// value's list of applied Paxos writes.
+// If a newer put reached a majority first, nobody has read the calls' writes, so the calls may safely run again
+// (TestSimOvertakenUpdateRunsAgain). That must be recorded now. A retry could not tell from the stored value,
+// because the put erases the value's list of applied Paxos writes.
 func (b *paxosBatch) recordFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
-	// Nobody can have read the rejected proposal if a newer put reached a majority first. This holds only for a
-	// last-writer-wins key. A causal key may keep the proposal as a readable sibling
-	// (TestOvertakenWriteIsLostOnlyOnAPlainValue).
+	// If a newer put reached a majority first, the batch's writes were never visible. That holds only if the key
+	// was empty or had a last-writer-wins value. A key with causal writes may keep the batch's value as a readable
+	// sibling (TestOvertakenWriteIsLostOnlyOnAPlainValue).
 	neverSeen := b.supersededUnseen && (len(b.found.Siblings) == 0 || b.found.IsPlain())
 	for _, call := range b.calls {
 		tookPart := call.queue == q && call.decidedIn == b

@@ -22,20 +22,21 @@ var errOutcomeUnknown = errors.New("another kind of write has replaced it on its
 type strongCallDecision struct {
 	// write, if not nil, is the new value to propose. It replaces all values that the Paxos prepare found.
 	write *paxos.ProposedValue
-	// renew, if not nil, is the key's CRDT value with new write IDs for the items that this call added. It is set
-	// if the call's write took effect although its ballot failed. With the old IDs, a merge could mistake the items
-	// for removed ones. See strongMutation for an example.
+	// renew, if not nil, is the key's CRDT value with new dots (write IDs) for the items that this call added. It
+	// is needed when the call's own ballot failed, but a later ballot found the write and committed it. A replica
+	// may appear to have seen the old dots without having the items, so a merge would treat the items as removed.
+	// See strongMutation for an example.
 	renew *paxos.ProposedValue
-	// replace, if not nil, is the key's current record merged with a causal write. It is proposed as is, without a
-	// new version, so repeating it is safe.
+	// replace, if not nil, is proposed in place of the record that the prepare found. It is that record merged with
+	// a causal write that raced with Paxos. It gets no new version, so proposing it twice is safe.
 	replace *vclock.Set
 	// expire asks for the key's expired value to be deleted as a side effect of the call.
 	expire bool
 	// answer is an error for the caller, such as a failed condition. It is returned only after Paxos has confirmed
 	// the value on which it is based.
 	answer error
-	// postpone makes the call write nothing now and decide again in the next batch. By then Paxos has chosen a
-	// record, so no write from the call's earlier attempts can still take effect.
+	// postpone moves the call to the next batch, without writing anything in this one. Once this batch has
+	// committed, no write from the call's earlier attempts can still take effect.
 	postpone bool
 }
 
@@ -55,17 +56,17 @@ type strongCall struct {
 	// onAlreadyApplied, if not nil, runs instead of decide when a retry finds that the call's earlier write took
 	// effect.
 	onAlreadyApplied func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error)
-	// runsFunction means that the decide callback runs the user's Update function. Otherwise the callbacks must not
-	// block, and may run on the goroutine of another call.
+	// runsFunction is set if the call runs the user's Update function, which may block. If it is not set, the
+	// callbacks decide and onAlreadyApplied must not block, and may run on another call's goroutine.
 	runsFunction bool
 	// blind means that the call's result does not depend on the key's old value. If a concurrent put overwrites the
 	// key, such a call can report success without knowing whether its own write was applied first.
 	blind bool
 	// readOnly means that the call never proposes a new value.
 	readOnly bool
-	// causalRecord is set if the call commits an existing causal write through Paxos, and holds that write. Such
-	// calls are batched only with each other, because one proposal cannot both merge existing writes and write a
-	// new value.
+	// causalRecord, if not nil, is a causal write that raced with a Paxos proposal. The call commits it under a
+	// higher ballot, so that the proposal cannot erase it. Such calls are batched only with each other, because one
+	// proposal cannot both merge existing writes and write a new value.
 	causalRecord *vclock.Set
 	// absenceIsFinal is set for a linearizable Get. Once such a call has reported "not found", an earlier failed
 	// write must never take effect, even if a minority of the owners still holds it.
@@ -97,7 +98,7 @@ type strongCall struct {
 
 	failure   QuorumFailure
 	queue     *keyQueue   // nil while the call is not queued
-	batched   bool        // the call joined a batch while other calls were queued; used only to explain a timeout
+	batched   bool        // the call joined a batch on a busy key, so a timeout error blames Paxos, not queueing
 	phaseErr  error       // the error of a prepare or accept that ran in the background for this call
 	decideErr error       // the error from computing this call's write on another goroutine
 	decidedIn *paxosBatch // the last batch in which the call chose what to write
@@ -109,8 +110,8 @@ type strongCall struct {
 	// latest Paxos prepare did not find that write, but a later prepare could find and commit it.
 	writeMayResurface bool
 	ended             bool // the call is complete, and the out field holds its result
-	// value is the storage to which strongCallDecision.write can point, which avoids an allocation. It can be reused,
-	// because each decision is applied before the call makes the next.
+	// value is a buffer for the value that the call proposes, and saves an allocation. Each attempt may overwrite
+	// it, because the previous attempt is done with it by then.
 	value    paxos.ProposedValue
 	proposal paxos.Proposal
 	written  []sentWrite
@@ -206,8 +207,8 @@ func (c *strongCall) runInQueue() error {
 // attempt of the call took effect, it records that write in c.out instead of repeating it (rule: receipts).
 func (c *strongCall) decideUnlessAlreadyApplied(b *paxosBatch) (strongCallDecision, error) {
 	c.out = callOutcome{}
-	// Postpone a causal write that would change the record, unless it is first in the batch. Earlier calls have
-	// already based their results on the unchanged record.
+	// Merging a causal write changes the record for the whole batch, which would invalidate the results of the
+	// calls before this one. So postpone the write, unless it is first in the batch or changes nothing.
 	if c.causalRecord != nil && c != b.calls[0] && !vclock.Join(b.pending.Set, *c.causalRecord).Equal(b.pending.Set) {
 		return strongCallDecision{postpone: true}, nil
 	}

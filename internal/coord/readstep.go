@@ -15,7 +15,7 @@ type readSummary struct {
 	ownerReconnected     bool // an owner that was unreachable has reconnected
 	digestMismatch       bool // the owners' digests differed, so their full records must be read
 	gcAdvancedDuringRead bool // no owner had the key, but tombstone GC advanced between their replies
-	possiblyPurged       bool // too few owners hold the value to rule out a delete whose tombstone was purged
+	possiblyPurged       bool // the value is on so few owners that the others may have deleted and purged it
 
 	mustBeChosen bool // the read may return the record only if Paxos has chosen it
 	chosen       bool
@@ -35,7 +35,8 @@ const (
 	notSearched uncontestedQuorumSearchState = iota
 	// askedOthers means that the attempt excluded the owners that reported an unfinished Paxos ballot.
 	askedOthers
-	// othersNoHelp means that every available majority includes an owner that reports an unfinished Paxos ballot.
+	// othersNoHelp means that asking different owners is pointless: in every available majority, some owner reports
+	// an unfinished Paxos ballot.
 	othersNoHelp
 )
 

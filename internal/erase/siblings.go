@@ -160,8 +160,8 @@ func (f deadSiblingFinder) buildCleanupWrite(r replica.Record) *coord.Write {
 	case merged.Kind() == crdt.SetKind, len(alive) == 0 && siblings.HasMergedSiblings(set):
 		return &coord.Write{Op: coord.OpUpdate, Mutation: &crdt.Mutation{Kind: crdt.SetKind}}
 	}
-	// Use a causal delete with an empty version vector. It deletes no live value, but drops the expired siblings,
-	// as every causal write does.
+	// Every causal write drops the key's expired siblings, so use one that has no other effect. A causal delete
+	// removes only the values in its version vector, which is empty here.
 	return &coord.Write{Op: coord.OpDelete, Causal: true, Options: coord.Options{Replaces: true}}
 }
 
@@ -184,9 +184,9 @@ func (f deadSiblingFinder) holdsDeletedOrExpiredData(s vclock.Sibling, alive []v
 	if state.Kind() == crdt.CounterKind {
 		return false // A counter has nothing that can be removed.
 	}
-	// Check whether this sibling still has elements that another sibling has removed. Mark the sibling and the
-	// key's merged value as having seen each other's writes. A merge of the two then keeps only their common
-	// elements, so it differs from the sibling if the sibling has extra ones.
+	// Check whether this sibling still has elements that the key's merged value lacks, by comparing the sibling
+	// with the intersection of the two. Merge computes that intersection once each side is marked as having seen
+	// the other's writes, because an element that either side lacks then counts as removed.
 	state = state.See(merged.Context())
 	common, err := state.Merge(merged.See(state.Context()))
 	return err == nil && !bytes.Equal(common.Append(nil), state.Append(nil))

@@ -13,7 +13,9 @@ import (
 // the coordinator first reads the key (inquiring). If the read is inconclusive, the coordinator asks each owner
 // whether the write was ever visible there (tracing).
 //
-// In the diagram, "restamp" is a retry above a newer last-writer-wins write, and "retry" is a retry above a ballot.
+// The arrows in the diagram are WriteStep values, which are documented below. Two of them give the write a higher
+// timestamp: "restamp" after it lost to another last-writer-wins write, and "retry" after it lost to a Paxos
+// ballot.
 //
 //	resend, restamp, follow epoch
 //	  +-----+
@@ -61,7 +63,7 @@ type WriteAttemptSummary struct {
 	// BallotAbove is set if the coordinator's own node has promised a Paxos ballot above the write's timestamp,
 	// even if it did so after acknowledging the write.
 	BallotAbove       bool
-	OrderedByMajority bool // a majority acknowledged the write, so any newer write is concurrent with it
+	OrderedByMajority bool // a majority acknowledged the write, and it may keep its timestamp despite a newer write
 	MayHaveBeenRead   bool // a quorum read may have returned the write before it was superseded
 	OwnersChanged     bool // an owner knows a newer epoch, or has reconnected
 
@@ -70,12 +72,13 @@ type WriteAttemptSummary struct {
 	InHistory bool
 	Outcome   WriteOutcome
 
-	// Visibility says whether the write was ever visible under its current timestamp, according to a majority of
-	// the owners.
+	// Visibility says whether readers could ever see the write, according to a majority of the owners. Attempts
+	// with an earlier timestamp do not count.
 	Visibility    WriteVisibility
 	MetBallot     bool // an earlier attempt with the same timestamp conflicted with a Paxos ballot
 	BallotRetries int
-	// TimeInConflict is the time since a conflict first made the coordinator read the key.
+	// TimeInConflict is how long the coordinator has spent resolving this write's conflicts, from the first
+	// WriteInquire step until now.
 	TimeInConflict time.Duration
 }
 
@@ -153,8 +156,8 @@ func (f WriteAttemptSummary) stepAfterReadBack() WriteStep {
 		return WriteReplicate
 	case f.Outcome == Overwritten:
 		// The write was overwritten, so ask the owners whether its value was ever visible. If it was, a retry would
-		// apply the write twice. The owners' earlier answers are not enough: a Paxos write may have used the value,
-		// and reached them only during the quorum read.
+		// apply the write twice. Their earlier answers may be out of date, because a Paxos write that used the
+		// value may have arrived since.
 		return WriteTrace
 	case f.Outcome == Unknown:
 		return WriteGiveUp

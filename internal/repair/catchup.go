@@ -120,7 +120,9 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 	if hintsGoFirst && peer.requestPostponements < maxPostponements {
 		peer.requestPostponements++
 		if x.remaining.From == 0 {
-			*x = antiEntropyPass{} // Plan the pass again, so that it covers the requests that arrive meanwhile.
+			// The repair has made no progress yet, so discard its plan. The next plan then includes the repair
+			// requests that arrive during hinted handoff.
+			*x = antiEntropyPass{}
 		}
 		return
 	}
@@ -147,17 +149,17 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 	// Find the remaining partitions whose checksums differ from the peer's. Do so on every call, because some may
 	// have been repaired since the last one.
 	//
-	// A checksum covers whole time buckets of writes. Stop one bucket early, because the newest bucket may contain
-	// writes that have reached only one of the nodes so far.
+	// Checksums are kept per interval of write timestamps. Leave the newest interval out of the comparison, because
+	// its writes may have reached only one of the two nodes so far.
 	first := v.Ring.Partition(x.remaining.From)
 	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.PartitionsSharedWith(peer.uid)).Without(r.store.Damage.IncompletePartitions())
 	unequal, found := r.findMismatchedPartitions(v, peer.uid, ahead, r.newestTimestampToCompare()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
-		// Make sure that the first partition's checksum mismatch is not remembered as a false alarm. Proving a
-		// false alarm takes a comparison of all the partition's records, but this run may resume in the middle of
-		// it.
+		// The loop below records a checksum mismatch as harmless if all the partition's records turn out to be
+		// equal. Exclude the first partition, because this run may resume in its middle and compare only some of
+		// its records.
 		delete(found, first)
 	}
 	if x.isDone() {
@@ -242,8 +244,8 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, peerUID uint64) (finished
 	return finished
 }
 
-// skipsSharedPartition reports whether chunk leaves out a partition that both nodes own. Partitions before
-// chunk.From do not count.
+// skipsSharedPartition reports whether the anti-entropy request chunk omits a partition in shared, the partitions
+// that this node and its peer both own. Partitions before the starting token, chunk.From, do not count.
 func skipsSharedPartition(v *cluster.View, chunk ExchangeChunk, shared ring.Set) bool {
 	skipped := shared.Without(chunk.Partitions).List()
 	return skipped != nil && int(skipped[len(skipped)-1]) >= v.Ring.Partition(chunk.From)
@@ -367,9 +369,9 @@ func (r *Repair) PartitionsBehindLocalOwners() ring.Set {
 	return r.partitionsWithMatchingRequest(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
 
-// needsRepairFromRemotePeer reports whether this node has yet to fetch missed writes from the member uid in another
-// data centre. If so, this node declines that member's periodic anti-entropy, which would send the same records
-// across the WAN a second time.
+// needsRepairFromRemotePeer reports whether the given peer is in another data centre, and this node has yet to
+// fetch missed writes from it. Until it has, this node declines the peer's periodic anti-entropy. Otherwise both
+// repairs would send the same records across the WAN.
 func (r *Repair) needsRepairFromRemotePeer(v *cluster.View, uid uint64) bool {
 	n := v.LivePeer(uid)
 	due := func(p int, n repairRequest) bool {

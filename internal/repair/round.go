@@ -207,9 +207,9 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 			}
 		}
 		if m.Step == replica.RoundRecord && unchangedHorizon == 0 {
-			// Send the owners' current actor IDs along with the new horizon. A CRDT counter keeps a total per
-			// actor, and this list lets it combine the totals of retired actors. A round that repeats the old
-			// horizon sends no list, because a horizon's list must never change.
+			// Tell the owners which actor IDs they all use now, so that CRDT counters can combine the subtotals of
+			// actors that no longer write. The list is tied to the horizon and must never change, so it is sent
+			// only with a new horizon.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
@@ -359,8 +359,9 @@ func (r *Repair) sendGCRoundStep(uid uint64, m *replica.RoundStep) cluster.Answe
 // GC rounds still run with the unchanged horizon. They compare the replicas, so the coordinator notices writes that
 // only other owners accepted.
 //
-// A replica set counts as idle only once its horizon has advanced twice since the last write. One advance would not
-// expose a node that is restored from an old disk snapshot (rule: older-copy):
+// After the last write, the horizon must still advance twice before the replica set counts as idle. Horizons are
+// how a node detects that it was restored from an old disk snapshot (rule: older-copy), and one advance is not
+// enough for that:
 //
 //  1. A node agrees to a new horizon, and a snapshot is taken of its disk.
 //  2. Later in the same round, the node fetches a delete that it had missed.

@@ -62,7 +62,8 @@ func (e *cacheEntry) memoryBytes() int64 {
 // An entrySet holds the entries of a watch cache. The zero value is an empty set.
 type entrySet struct {
 	inOrder tokenOrderedList[*cacheEntry]
-	// others holds the entries that did not arrive in token order from a scan, oldest first.
+	// others holds the entries that are not in the sorted list, oldest first. They either did not come from a scan,
+	// or arrived out of order.
 	others []*cacheEntry
 	// byKey maps keys to the entries in the slice others.
 	byKey map[string]*cacheEntry
@@ -188,14 +189,13 @@ func (h *Hub) rereadExpiredLocked(now monotonicTime) (untilNextCheck time.Durati
 		if !defences.WatchRenewal && f.applyReadResultLocked(e, ReadResult{e.state.Load().Value.Record, at}) {
 			f.announceChangesLocked(now)
 		}
-		// Treat the cached value as outdated from MaxClockOffset before its expiry time. A client may already have
-		// seen the value expire on a node whose clock is ahead of ours. If that client then starts a watch here,
-		// the watch must not show the value.
+		// Treat the cached value as if it had expired earlier, by MaxClockOffset. A client may already have seen
+		// the value expire on a node whose clock is ahead of ours. If that client then starts a watch here, the
+		// watch must not show the value.
 		lead := h.life.MaxClockOffset
 		if f.asOf >= f.newestWatcherStart {
-			// Only a new watcher needs the full margin for clock skew, and none is waiting. Cap the margin at one
-			// tick, because the cache appears to lag by the margin until the key is reread. A large lag would cause
-			// needless Stale events.
+			// No new watcher is waiting, so backdate the expiry by at most one tick. Until the key is reread, the
+			// cache appears to lag by that amount, and a large lag would cause needless Stale events.
 			lead = min(lead, tick)
 		}
 		since := now + left - lead

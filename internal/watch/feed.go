@@ -9,9 +9,8 @@ import (
 )
 
 const (
-	// minLogLength is the usual number of recent changes that a watch cache keeps for its watchers. A watcher that
-	// has missed more changes than are kept gets a full snapshot instead. A small cache keeps fewer changes: twice
-	// its number of keys.
+	// A watch cache keeps at least minLogLength recent changes for its watchers, or two per key if that is fewer. A
+	// watcher that has missed more changes than are kept gets a full snapshot instead.
 	minLogLength = 4096
 	// A large watch cache keeps one change log entry for every logLengthDivisor keys. The log grows with the cache
 	// because it must hold the changes that occur while a watcher receives a snapshot of all keys.
@@ -89,7 +88,8 @@ type watchCache struct {
 	readErr           error // error from the most recent batch of reads
 }
 
-// findOrAddCacheLocked returns the watch cache for a filter and level, creating it if necessary.
+// findOrAddCacheLocked returns the watch cache for the key filter and consistency level in s, creating it if
+// necessary.
 func (h *Hub) findOrAddCacheLocked(s cacheKey, now monotonicTime) *watchCache {
 	h.reconnectIfOwnersChangedLocked()
 	if f := h.mu.caches[s]; f != nil {

@@ -29,9 +29,9 @@ const (
 )
 
 // A Request is a message from a client to a node. All operations share this type, and each uses only some of the
-// fields. The encoding is:
+// fields. The fields are encoded in this order:
 //
-//	entry | number | count | entries | session | deadline | ScanOptions, if a scan has any
+//	RequestEntry | Number | len(Entries) | Entries | Session | Deadline | ScanOptions (if not zero)
 type Request struct {
 	// Op is sent in the transport's frame, not in the message body.
 	Op Op
@@ -81,9 +81,9 @@ type RequestEntry struct {
 	coord.Options
 }
 
-// A Reply is a node's response to a Request. All operations share this type. The encoding is:
+// A Reply is a node's response to a Request. All operations share this type. The fields are encoded in this order:
 //
-//	result | more 1 | number | body | count | results | session | reading
+//	Result | More (1 byte) | Number | Body | len(Results) | Results | Session | ClockReading
 type Reply struct {
 	Result
 	More    bool

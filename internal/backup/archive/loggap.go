@@ -12,8 +12,8 @@ type LogGap struct {
 	// Archived is the time span of the log segments before the gap. To fill the gap, an incremental backup must
 	// start at a time within this span, and include all changes after that time.
 	Archived Span
-	// Epoch is the membership epoch to put in the header of the backup that fills the gap. In that epoch the
-	// partition had the same owners as when the missing writes were made.
+	// Epoch is a membership epoch in which the partition had the same owners as during the missing writes. The
+	// backup that fills the gap records this epoch in its header.
 	Epoch uint64
 }
 
@@ -24,9 +24,9 @@ type LogPosition struct {
 	Epoch   uint64
 }
 
-// NewLogGapFinder returns a memoizing function that finds the oldest gap in a node's archived log that an
-// incremental backup of partition p can fill. The function returns the zero LogGap if there is none. ownersSince is
-// the epoch in which the node last saw p's owners change.
+// NewLogGapFinder returns a function that searches a node's archived log for gaps, and caches its results. Given a
+// partition p, the function returns the oldest gap that an incremental backup of p can fill, or the zero LogGap.
+// ownersSince is the epoch in which the node last saw p's owners change.
 //
 // The search starts at pin, the log position since which the node has retained tombstones. It ends at last, the
 // node's newest log segment.
@@ -77,8 +77,9 @@ func (h *History) HasAllLogSegmentsUpTo(last *Upload) bool {
 	return i >= 0 && h.chains[last.UID][i].first.From <= last.StreamBegan
 }
 
-// unbrokenOwnershipIntervals returns the ownership intervals from the one that contains fromEpoch through the one
-// that begins at toEpoch. It returns nil unless the node uid is known to have owned the partition throughout.
+// unbrokenOwnershipIntervals returns part of the partition's history, as consecutive intervals in which its owners
+// did not change. The first interval contains fromEpoch, and the last begins at toEpoch. The result is nil unless
+// the node uid is known to have been an owner in all of them.
 //
 // Only such a node can fill a gap in its archived log from its disk. A node that lost the partition may have
 // dropped its records, and a node that gained it may have received the data without the tombstones.
@@ -102,9 +103,8 @@ func (c *partitionSetCoverage) unbrokenOwnershipIntervals(uid, fromEpoch, toEpoc
 // LogGap. It assumes that all writes before chains[0] are archived.
 func (c *partitionSetCoverage) findLogGap(chains []*logSegmentChain, t *ownershipInterval) LogGap {
 	current := chains[len(chains)-1]
-	// Go through the unbroken runs of log segments, oldest first, and collect those before which no write of this
-	// ownership interval is missing. A run that follows a gap in the interval qualifies only if a backup has filled
-	// the gap.
+	// Collect the complete chains of log segments, oldest first. A chain is complete if the archive has all of the
+	// node's earlier writes in the interval t. After a gap in t, that requires a backup that fills the gap.
 	var complete []*logSegmentChain
 	for i, ch := range chains {
 		continuesCompleteChain := func(u *Upload) bool {
@@ -128,8 +128,8 @@ func (c *partitionSetCoverage) findLogGap(chains []*logSegmentChain, t *ownershi
 	}
 }
 
-// ownersWithCompleteLog returns the owners that have archived everything that they logged since the last change of
-// owners. It returns nil if the archive may have missed that change.
+// ownersWithCompleteLog returns the owners whose logs are fully archived since the partition last changed owners.
+// It returns nil unless the archive shows that the current owners directly succeeded the previous ones.
 func (c *partitionSetCoverage) ownersWithCompleteLog(b *baseBackup) (nodeUIDs []uint64) {
 	t := &c.intervals[len(c.intervals)-1]
 	if !t.followsPrevious {

@@ -92,8 +92,8 @@ func missingWritesError(kind error, cause string, nearest int64) error {
 }
 
 // checkNeededObjectsIntact returns an error if the view may lack records because an object is missing or corrupt.
-// Objects that end by the time v.Reached do not matter, since the view is complete up to then. If the view also reads the
-// uploads of a parent cluster, those are checked too.
+// The view is complete up to v.Reached, so only objects that extend past that time matter. If the cluster was
+// restored from an earlier cluster and still depends on its uploads, those are checked too.
 func (v *PointInTimeView) checkNeededObjectsIntact(cluster string) error {
 	for _, f := range v.catalog.Defects {
 		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
@@ -236,8 +236,8 @@ func (v *PointInTimeView) RestorePoint(writesToSameArchive bool) RestorePoint {
 	return o
 }
 
-// ViewAtRestorePoint returns the archived state from which a cluster with the origin o is restored. It fails if the
-// archive has lost objects that the view needs.
+// ViewAtRestorePoint returns the archived state that the restore point o identifies. It fails if the archive has
+// lost objects that the view needs.
 func (c *Catalog) ViewAtRestorePoint(o RestorePoint) (*PointInTimeView, error) {
 	if !o.Partial {
 		return c.restorableViewAt(o)

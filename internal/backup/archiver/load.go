@@ -98,7 +98,7 @@ func (r *Restorer) CheckNoStaleRestoreSettings() error {
 	if r.Source == nil || !r.Cluster.Ready() {
 		return nil
 	}
-	// A cluster that was not restored has the zero Origin.
+	// origin is the restore point from which this cluster was created, or zero if it was not restored.
 	origin, _ := archive.ParseRestorePoint(r.Store.Place().Origin)
 	switch {
 	case r.Source.At != 0 && r.Source.At == origin.Asked:
@@ -171,8 +171,9 @@ type partitionLoader struct {
 // their total size.
 type readRangeFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
-// loaderConcurrency returns how many ranges to load concurrently, if the reader of each needs readerBytes of memory.
-// Every reader merges all log segments, of which there may be thousands after a bulk load.
+// loaderConcurrency returns how many ranges of partitions to restore concurrently, if reading each takes
+// readerBytes of memory. readerBytes can be large, because each reader merges all log segments, and a bulk load may
+// leave thousands.
 func loaderConcurrency(cores int, memoryBytes, readerBytes int64) int {
 	// Normally use at least two loaders, so that one can compute while the other waits for I/O.
 	affordable := max(memoryBytes, 2*loaderBytes) / max(readerBytes, loaderBytes)

@@ -36,17 +36,18 @@ type savedState struct {
 	// Since is when the node's most recent run began to archive, in Unix milliseconds. The log segments of all
 	// earlier runs end before this time.
 	Since int64
-	// Ceiling is an upper bound on the timestamps that the last archiving process issued, or 0 while that process
-	// is running.
+	// Ceiling is an upper bound on the timestamps issued by the last process that archived from this directory. It
+	// stays 0 until the node's next startup fills it in.
 	Ceiling uint64
-	// Closing is set once the last archiving process has begun its final upload at shutdown.
+	// Closing is set when the node begins its final upload at shutdown. It is cleared when a later process starts
+	// archiving.
 	Closing bool
 	// Stored is set once a log segment has been uploaded.
 	Stored bool
 	// Directory is the archive's path if the bucket is a directory.
 	Directory string
-	// Missed is set once the node has warned that archiving is no longer configured, so that it warns only once.
-	// The next upload clears it.
+	// Missed is set if the node used to archive, but was then started without an archive. It keeps later starts
+	// from repeating the warning about that. It is cleared when uploads resume.
 	Missed bool `json:",omitempty"`
 	// IsBackup is set if the data directory came from a backup and has not yet been compared with the archive.
 	IsBackup bool
@@ -163,9 +164,9 @@ func (up *logUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 	return nil
 }
 
-// checkMembershipNotRolledBack returns an error if the whole cluster was rolled back to before a membership change
-// that the archive has recorded. New base backups cannot fix that, because the archive would still expect uploads
-// from the owners that the change assigned.
+// checkMembershipNotRolledBack returns an error if the whole cluster was rolled back, and has lost a membership
+// change that the archive recorded. New base backups cannot fix that, because the archive would still expect
+// uploads from the owners in the newer membership.
 func (up *logUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 	catalog, err := up.archiver.Remote.EmptyCatalog().Refresh(ctx)
 	if err != nil {
@@ -179,9 +180,9 @@ func (up *logUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 	return nil
 }
 
-// warnIfArchiveVanished warns if this node has archived before but the bucket has no objects of the cluster. If the
-// bucket is the same directory as before, its volume is probably not mounted, so the status shows an error.
-// Otherwise the operator has probably chosen a new bucket, and the warning is only logged.
+// warnIfArchiveVanished warns if this node has archived before, but the archive now has no objects of the cluster.
+// If the archive is a directory and its path has not changed, its volume is probably not mounted, so the status
+// shows an error. Otherwise the operator has probably chosen a new bucket, and the warning is only logged.
 func (up *logUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster string) {
 	known := up.archiver.LocalState.get()
 	dir := up.archiver.Remote.Directory()

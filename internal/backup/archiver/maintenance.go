@@ -28,9 +28,9 @@ const (
 	// delay between checks grows from minRecheckDelay to maxRecheckDelay.
 	minRecheckDelay = 250 * time.Millisecond
 	maxRecheckDelay = time.Minute
-	// busyFor is how long after a write a node keeps auditing the bucket frequently. A write can make a new base
-	// backup due, but only once the tombstone GC horizon has passed the write. That normally happens within
-	// busyFor.
+	// busyFor is how long after a write a node keeps auditing the bucket frequently. An audit decides whether a new
+	// base backup is due, but counts only the writes below the tombstone GC horizon. The horizon normally passes a
+	// write within busyFor.
 	busyFor = 2 * time.Minute
 	// maxPruningDelay is how long pruning may wait for the renewal of base backups. Without a limit, pruning would
 	// never run under heavy writes, when some base backup is always due.
@@ -79,11 +79,11 @@ type maintenanceWorker struct {
 	// uploadSizeLimit makes backup uploads smaller after uploads have failed.
 	uploadSizeLimit pace.SlowLinkBackoff
 
-	// madeBase is set when this node starts to upload a base backup. It is cleared once the node has nothing left
-	// to upload.
+	// madeBase means that this node has attempted a base backup that other members may need to hear about. When the
+	// node has nothing left to upload, it lists those members in toNotify and clears the flag.
 	madeBase bool
-	// toNotify lists the members to tell about this node's new base backup, because they must upload their own
-	// changes on top of it.
+	// toNotify lists the members whose data was not fully archived after this node's new base backup. They have yet
+	// to be told to check the bucket and upload what is missing.
 	toNotify []uint64
 	// remindAt is when to ask lagging members again to upload their logs, or zero if none is lagging.
 	remindAt time.Time
@@ -203,9 +203,9 @@ func (m *maintenanceWorker) auditAndBackfill(ctx context.Context) {
 	m.prunedAt = run.Now()
 }
 
-// requestUploadsFromMembers asks all members to upload their logs now, so that times after the latest backup or
-// epoch change become restorable. Idle members would otherwise take long to do so. The members in m.toNotify are
-// also asked to check the bucket for missing data.
+// requestUploadsFromMembers asks all members to upload their logs now. Times after the latest backup or epoch
+// change cannot be restored without those logs, and idle members upload rarely. Members whose data was not fully
+// archived after a new base backup (m.toNotify) are also asked to audit the bucket.
 //
 // If a member still lags, the request is repeated later. waited is the time since the first request, and determines
 // the backoff.

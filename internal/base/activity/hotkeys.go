@@ -17,9 +17,8 @@ const (
 	// counted. After that, the sampling rate halves whenever the number of calls doubles, down to 1/maxWeight.
 	exactCalls = 2048
 	maxWeight  = 32
-	// periodLength is the time after which a node resets its count of calls, and so records every call again
-	// instead of a sample. The time runs from when the count reaches exactCalls/2. On a quiet node, the reset comes
-	// before sampling would begin.
+	// A sampling period ends periodLength after its number of calls reaches exactCalls/2. A quiet node does not
+	// reach exactCalls in that time, so all its calls are counted.
 	periodLength = time.Second + timerOffset
 	// timerOffset shifts this file's timers slightly, so that in simulated time they do not fire at the same
 	// instant as other timers.
@@ -36,8 +35,9 @@ const (
 	shardEntries = 8
 )
 
-// HotKeys finds the keys and groups with the most calls. Each shard runs the Space-Saving algorithm (Metwally,
-// Agrawal and El Abbadi 2005) on a sample of the calls.
+// HotKeys finds the keys and key groups with the most calls. A key group is a set of keys that share a prefix and a
+// partition. Each shard runs the Space-Saving algorithm (Metwally, Agrawal and El Abbadi 2005) on a sample of the
+// calls.
 type HotKeys struct {
 	// calls packs two counters. The high 32 bits number the current sampling period, and the low 32 bits count the
 	// calls in that period.
@@ -51,7 +51,7 @@ type HotKeys struct {
 	shards      [shards]hotKeyShard
 }
 
-// A hotKeyShard tracks the busiest of the keys and groups that hash to it. Its mutex guards all fields.
+// A hotKeyShard tracks the busiest of the keys and key groups that hash to it. Its mutex guards all fields.
 type hotKeyShard struct {
 	sync.Mutex
 	interval int64 // the sequence number of the newest interval in the sliding window
@@ -105,7 +105,8 @@ func (h *HotKeys) refreshCurrentInterval() (intervalNumber int64) {
 	return interval
 }
 
-// RecordAccess records a call for key, and for its group if it has one.
+// RecordAccess counts a read or write of key. If the key belongs to a key group, the call also counts for that
+// group.
 func (h *HotKeys) RecordAccess(key string, isWrite bool) {
 	n := h.calls.Add(1)
 	weight := uint32(1)
@@ -140,12 +141,12 @@ func (h *HotKeys) RecordScan(groupName report.Text) {
 }
 
 func (h *HotKeys) addToGroup(groupName string, calls callCounts) {
-	// Invert the hash to tell the group from a key of the same name.
+	// Invert the hash, so that a key group and a key with the same name are counted separately.
 	h.addCallCounts(^ring.Token(groupName), calls, wholeGroup, groupName, "")
 }
 
-// addCallCounts counts calls for a name. A quiet node runs it for every call, so it takes the name's parts instead of a
-// report.Name, which would have to be built and copied.
+// addCallCounts adds calls to the counts of a key or key group. It is on the hot path, so it takes the fields of a
+// report.Name separately, to avoid building and copying one.
 func (h *HotKeys) addCallCounts(hash uint64, calls callCounts, kind nameKind, groupName, key string) {
 	interval := h.interval.Load()
 	if interval == unknownInterval {
@@ -219,8 +220,8 @@ func (e *hotKeyEntry) totals() (reads, writes uint64) {
 	return reads, writes
 }
 
-// Rates returns the call rates of the hot keys and groups that match readablePrefixes. The map is keyed by the hash
-// of the full name, because long names are truncated and may then be equal.
+// Rates returns the call rates of the busiest keys and key groups that match readablePrefixes. The map is keyed by
+// hash, because two long keys may be equal once they are truncated for the report.
 func (h *HotKeys) Rates(readablePrefixes ReadablePrefixes) map[uint64]report.HotKey {
 	uptime := run.Since(h.started)
 	window := min(uptime, (intervals-1)*intervalLength+uptime%intervalLength)

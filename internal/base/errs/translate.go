@@ -13,9 +13,9 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// translations maps each error to its codes on the wire and to the equivalent storage engine errors. Replicas reply
-// with the status code, and the coordinator of a forwarded call replies with the fault code. A code of 0 means that
-// there is none. The first matching row wins.
+// translations maps each error to the equivalent storage engine errors, and to two codes on the wire. A node
+// replies with the status code when it acts as a replica, and with the fault code when it runs a call that another
+// node forwarded. 0 means that the error has no such code. The first matching row wins.
 var translations = []struct {
 	err    error
 	status replica.Status

@@ -11,8 +11,8 @@ type InstanceStatus struct {
 	// Policy and Weight come from the member's options. Weight is 0 for a proxy, a member that never stores data.
 	Policy topology.Policy
 	Weight float64
-	// Stop is 0 unless the member is shutting down. It is then an ID of the process, which tells this shutdown from
-	// earlier ones.
+	// Stop is nonzero while the member is shutting down. Each process uses a different value, so that a new
+	// shutdown is not mistaken for an earlier one.
 	Stop   uint64
 	Ready  bool
 	Uptime time.Duration
@@ -47,11 +47,11 @@ const briefAbsence = 10 * time.Second
 // Advance returns how long each member has been unreachable after one more tick. isUnreachable is called with each
 // member's index in e.
 //
-// Whenever a voter disappears or returns, the durations of the other unreachable voters start again from zero.
-// Voters that come and go suggest a network fault rather than dead machines.
+// Voters that come and go suggest a network fault rather than dead machines. So when a voter disappears or returns,
+// the durations of the other unreachable voters are reset.
 //
-// A duration above briefAbsence is an exception. It starts again only when another voter returns after more than
-// briefAbsence. Otherwise one machine that stalls now and then could keep a dead owner from ever being replaced.
+// However, a machine that stalls now and then must not keep a dead owner from being replaced. A long absence (over
+// briefAbsence) is therefore reset only when another voter returns from a long absence.
 func (a UnreachableDurations) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) UnreachableDurations {
 	next := UnreachableDurations{}
 	changed := false

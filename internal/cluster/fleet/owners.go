@@ -12,7 +12,7 @@ type ownerRank int
 const (
 	rankStaying   ownerRank = iota // a healthy owner, or a standby already chosen to become one
 	rankAvailable                  // a standby that can take data
-	rankDemoted                    // an owner that was due to hand over its data but could keep it
+	rankDemoted                    // an owner that is set to become a standby, but can stay an owner if needed
 	rankStopping                   // an owner that is shutting down
 	rankGone                       // an unreachable owner that may be declared lost
 	rankIneligible
@@ -32,8 +32,8 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 			owners++
 			ownerBytes = max(ownerBytes, p.members[i].UsedBytes)
 		}
-		// Keep as many owners as are already assigned data, because an operator may have added more than the policy
-		// asks for. The extra owners are dropped only when Policy.Owners changes.
+		// Count the members that are meant to own data. An operator may have added more than the policy asks for,
+		// and that higher number is kept until Policy.Owners changes.
 		if p.next[i].Goal.Weight > 0 && !p.next[i].Leaving && p.policy.Owners == p.Policy.Owners {
 			wanted++
 		}
@@ -41,8 +41,8 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	replicas := cmp.Or(p.GoalN, p.Ring.N())
 	minOwners := max(p.policy.Owners, replicas)
 	ranks := map[int]ownerRank{}
-	// Decide how many owners must remain, even if some of them are stopping or unreachable. Normally one per
-	// replica is enough. If no member is healthy, keep the full configured number, because moving data between
+	// Decide how many owners must remain, even if some of them are stopping or unreachable. Normally that is the
+	// replication factor. If no member is healthy, keep the full configured number, because moving data between
 	// unhealthy members gains nothing.
 	kept := minOwners
 	for _, i := range centreMembers {
@@ -158,9 +158,9 @@ func (p *rolePlanner) rankOwner(member int) ownerRank {
 		}
 		p.waiting = why
 	}
-	// Owners with persistent volumes keep their data across a restart, but only one may be down at a time. If
-	// another owner is stopping or unreachable, this one hands its data to a standby instead of waiting for its
-	// turn.
+	// Owners with persistent volumes keep their data across a restart, but must restart one at a time. If the
+	// member wants to stop while another owner is stopping or unreachable, it hands its data to a standby instead
+	// of waiting.
 	blocksTurn := func(j int) bool {
 		missingOwner := p.isOwner(j) && p.isUnreachableByMajority(j, urgentReplaceAfter)
 		return j != member && (p.isWaitingToStop(j) || missingOwner)

@@ -28,8 +28,8 @@ type Session struct {
 // A seenWrites holds the writes of one key that a session has seen.
 type seenWrites struct {
 	past vclock.History
-	// own holds the dots of individual writes that the session has seen. They are kept out of the version vector in
-	// past, where an entry would imply that the session has also seen all earlier writes by the same actor.
+	// own holds the dots of individual writes that the session has seen. A version vector cannot hold them, because
+	// it would imply that the session has also seen all earlier writes by the same actor.
 	own []vclock.Dot
 }
 
