@@ -24,9 +24,10 @@ import (
 //	request: UID | ID of the sender's run | its Clock.MinStampAfterRestart [| reply form]
 //	reply:   wall time | highest MinStampAfterRestart of the sender's other runs [| timestamp | is synchronized | epoch]
 //
-// With formWithHorizons, the reply continues with the fields that appendGCHorizons adds, unless it comes from version
-// 0.2.0. A node that is still starting appends one more byte to a long reply. Versions up to 0.3.0 neither send nor
-// read that byte.
+// Later versions extend the long reply:
+//   - Since 0.3.0, it includes the tombstone GC horizons (see appendGCHorizons) if the request has
+//     formWithHorizons.
+//   - After 0.3.0, a node that is still starting appends one more byte, which older versions ignore.
 
 const (
 	formLong         = 1
@@ -93,7 +94,8 @@ func (c *clockMonitor) recordTimeReply(id string, body []byte, roundTrip time.Du
 		r.hlcTime = extrapolateTimestamp(uint64At(body, 2), replyTravelTime)
 		r.synchronized = uint64At(body, 3) != 0
 	} else {
-		// The member runs an older version, whose timestamps follow its wall clock.
+		// The member runs an older version, which does not report its hybrid logical clock. Use its wall time
+		// instead, since that version takes its timestamps from the wall clock.
 		r.hlcTime = clock.MajorityTime{Time: theirs.Add(replyTravelTime), At: r.at}
 		r.synchronized = true
 	}

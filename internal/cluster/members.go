@@ -30,8 +30,8 @@ const (
 // partition ownership.
 type membership struct {
 	cluster *Cluster
-	// confinedAt is when this node last became, or stopped being, cut off from the other data centres. It is owned
-	// by the membership loop.
+	// confinedAt is when this node last lost or regained contact with the other data centres. It is owned by the
+	// membership loop.
 	confinedAt time.Time
 	// beganRestore is set if this process has begun to load data from the archive, even if it has finished since.
 	beganRestore bool
@@ -49,8 +49,9 @@ type membership struct {
 	agentClock pace.SyncLatencyScaledClock
 	// pending holds the topology agent's state changes and messages that must wait until the disk is writable.
 	pending []topology.Effects
-	// shouldLowerJoinFence is set if reads and writes should be unblocked once the membership state is on disk.
-	// They are blocked while a node joins an empty cluster, so that there is no data to copy.
+	// shouldLowerJoinFence is set if reads and writes should be unblocked once the membership state is on disk. A
+	// node joins an empty cluster without copying data, so requests are blocked to keep the cluster empty
+	// meanwhile.
 	shouldLowerJoinFence bool
 	// epochLearnedAt is when the last epoch was learned. Initially it is the node's start time.
 	epochLearnedAt time.Time
@@ -74,7 +75,8 @@ type membership struct {
 	// nextSeed is the round-robin counter with which askSeedForEpoch picks a seed.
 	nextSeed  int
 	discovery seedDiscovery
-	// otherClusterErr is set if an earlier run found that another cluster lists this node as a member.
+	// otherClusterErr is set if this node must not start because a second cluster also claims it as a member. The
+	// node detected that conflict before it was restarted.
 	otherClusterErr error
 	// lastUse records when the connection to each address was last used.
 	lastUse            map[string]time.Time

@@ -37,9 +37,9 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		// write. The expired value therefore cannot reappear.
 		return false
 	}
-	// A last-writer-wins value that was written without a majority, as at consistency level One, is allowed to
-	// reappear briefly after it expires. Preventing that may take a delete through Paxos, which could overwrite
-	// newer writes that only a minority holds.
+	// Do not confirm the expiry of a last-writer-wins value that was written without a majority, as at consistency
+	// level One. Such a value is allowed to reappear briefly. If the confirmation failed, the read would delete the
+	// value through Paxos, and could overwrite newer writes that only a minority holds.
 	if !rec.Causal && !rec.Dot.Strong() && paxos.RetryClassOf(rec.Dot) == paxos.LowLevel {
 		return false
 	}
@@ -109,9 +109,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		// For a last-writer-wins value, mark the call as read-only, which makes it use the lowest possible Paxos
-		// ballot. The ballot becomes the delete's timestamp, and a higher timestamp could overwrite puts that came
-		// after the expired value.
+		// Delete a last-writer-wins value with the lowest possible Paxos ballot, which is what readOnly selects.
+		// The ballot becomes the delete's timestamp, and a higher timestamp could overwrite puts that came after
+		// the expired value.
 		call.readOnly = !read.Causal
 		// If a later write replaces the key, it does not matter whether this delete took effect first. Report
 		// success in that case, instead of an unknown outcome.
@@ -134,9 +134,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 // For a causal value, the delete normally removes only the siblings that were read, so that concurrent writes
 // survive.
 //
-// The delete overwrites the whole record if a Paxos write has merged siblings into a CRDT, and the original
-// siblings are still stored (rule: replace-when-chosen). Only the CRDT hides the originals from readers, so they
-// could reappear once it is deleted.
+// The exception is a CRDT that is still stored next to the siblings that a Paxos write merged into it
+// (rule: replace-when-chosen). Deleting only the CRDT could make those siblings visible again, so the delete overwrites
+// the whole record.
 func decideToDeleteIfExpired(prepared *paxos.PrepareResult, now time.Time) strongCallDecision {
 	d := decideToWriteNoValue(prepared.Set, now, nil)
 	if d.expire && !prepared.IsPlain() && !siblings.HasMergedSiblings(prepared.Set) {

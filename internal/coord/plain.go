@@ -23,7 +23,8 @@ type plainWrite struct {
 	state         paxos.WriteState
 	mayBeStored   bool // some owners may already have the write
 	ballotRetries int
-	// conflictBegan is when a conflict first made the coordinator read the key, or zero.
+	// conflictBegan is when the coordinator first had to check whether the write took effect, or zero. It is used
+	// to limit the time spent on retries before the write falls back to Paxos.
 	conflictBegan time.Time
 
 	// sent is the record that is sent to the owners. It is zero until the write has a timestamp. A retry with a new
@@ -33,12 +34,13 @@ type plainWrite struct {
 	// visibilityReports holds the owners' reports of whether readers could ever see the write. It is nil until an
 	// attempt has failed.
 	visibilityReports *writeVisibilityReports
-	// held is the key's record according to the last read that checked whether this write took effect.
+	// held is the key's record as it was last read. The coordinator reads it to learn whether this write took
+	// effect.
 	held vclock.Set
 
-	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. If one of these
-	// owners now reports a newer write, that write arrived during this call. Concurrent writes may take effect in
-	// either order, so that report does not force another retry (rule: superseded).
+	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. They cannot
+	// force another retry by reporting a newer write (rule: superseded). Such a write must be concurrent with this
+	// call, so the two may take effect in either order.
 	responders      []uint64
 	respondersEpoch uint64
 }
@@ -112,8 +114,9 @@ func (c *Coordinator) sendPlainWrite(
 	}
 	switch {
 	case w.state == paxos.Tracing:
-		// This attempt collects the owners' rejections, which say whether readers could have seen the write. Forget
-		// which owners answered earlier attempts, or their rejections would be counted as acknowledgements.
+		// Normally, if an owner has answered an earlier attempt, its "superseded" reply counts as an
+		// acknowledgement. Turn that off, because this attempt needs those replies to learn whether readers could
+		// have seen the write.
 		heard = 0
 	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -125,9 +128,9 @@ func (c *Coordinator) sendPlainWrite(
 	return out, nil
 }
 
-// hasPromisedHigherBallot reports whether this node has promised a Paxos ballot above w's timestamp. That ballot
-// may already have read w, in which case a retry would apply w twice. Only writes that need a majority are
-// protected from this, and the result is false for all others.
+// hasPromisedHigherBallot reports whether this node has promised a Paxos ballot above w's timestamp. The ballot's
+// proposer may already have read w's value, in which case a retry would apply w twice. The result is always false
+// if w does not need a majority.
 func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *QuorumFailure, targets []cluster.Target) bool {
 	return isMajorityWrite(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
@@ -248,7 +251,8 @@ func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vcl
 // still raise its timestamp.
 //
 // A write needs a higher timestamp than every write that completed before the call began. Quorums overlap, so the
-// answers of any quorum reveal those writes. Once a quorum has answered, the next timestamp is therefore final.
+// answers of any quorum reveal those writes. A timestamp that is chosen after a quorum has answered is therefore
+// high enough.
 func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.RetryClass {
 	switch {
 	case !needsMajority:

@@ -44,7 +44,7 @@ type Scan struct {
 	detail  owner.ValueTruncation
 	packing ResultAllocationMode
 	prefix  string // the key prefix that is sent to the owners
-	name    string // in a scan of one key group, the prefix that names within the group must have
+	name    string // ScanQuery.NamePrefix, which filters the items of a key group by name
 	after   string // all keys up to this key have been returned
 	lo      uint64 // the first token of the next page
 	end     uint64 // the last token (key hash) at which a matching key can be stored
@@ -88,8 +88,8 @@ func (c *Coordinator) NewScan(level Level, q ScanQuery) *Scan {
 	s.olderVersion = map[uint64]bool{}
 	s.lo, s.end = group.TokenRange(q.Prefix)
 	s.end = min(s.end, store.LastToken)
-	// Request a small first page only when scanning one key group (keys that are stored together). Such a scan is
-	// recognized by its narrow token range.
+	// ShortFirstPage applies only to the scan of one key group. A group spans 2^32 tokens, whereas any other scan
+	// spans all tokens.
 	s.short = q.ShortFirstPage && s.end-s.lo <= math.MaxUint32
 	if q.After != "" {
 		s.lo = max(s.lo, ring.Token(q.After))
@@ -354,9 +354,9 @@ const (
 	readAheadFill = 0.75
 	// readAheadBytes limits the replies that read-ahead holds in memory. Further replies are dropped.
 	readAheadBytes = pageCopies * owner.PageBytes
-	// minPrefixedFraction limits the work for one page of a scan whose prefix matches few keys. Each non-empty
-	// token range counts as at least this fraction of a page, even if no key matched. The scan cannot count the
-	// skipped keys instead, because owners do not report them.
+	// minPrefixedFraction makes the pages of a prefix scan end even if few keys match. Each non-empty token range
+	// is taken to fill at least this fraction of a page, which limits the ranges that one page reads. The scan
+	// cannot count the skipped keys instead, because owners do not report them.
 	minPrefixedFraction = 1.0 / 64
 )
 
@@ -403,7 +403,8 @@ func (s *Scan) readAhead(
 	return records
 }
 
-// planReadAhead returns the token ranges that lie wholly within maxTokens of s.lo, and before endPartition.
+// planReadAhead chooses the token ranges that the scan requests next. They start at the scan's position, together
+// span about maxTokens at most, and end before endPartition.
 func (s *Scan) planReadAhead(v *cluster.View, endPartition int, maxTokens float64) (ranges []*tokenRange) {
 	for lo := s.lo; lo <= s.end && v.Ring.Partition(lo) < endPartition; {
 		f := QuorumFailure{Op: OpScan, Level: s.level}

@@ -107,7 +107,8 @@ func (c *readCall) hasWaitedForDisk(key string) bool {
 	return !c.coord.store.IsDiskResponsive(run.Now()) || slices.ContainsFunc(c.coord.owner.Waits.DelaysSince(key, c.start), isDisk)
 }
 
-// recordLateOwners records the owners that have delayed the batch, under the key of the write that took longest.
+// recordLateOwners records the owners that have delayed the batch, for the report of slow calls. It considers only
+// the first key that did not reach its quorum promptly.
 func (b *multiKeyWrite) recordLateOwners() {
 	waited := run.Since(b.start)
 	for n := 0; n < len(b.keys) && waited >= activity.MinWait; n++ {

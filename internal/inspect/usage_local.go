@@ -134,9 +134,9 @@ func (r *localKeyCounter) refineGroupSize(g usage.KeyGroupSize, until time.Time)
 			return g.Size
 		}
 		if records == groupCheckRecords || bytes > groupCheckBytes {
-			// The group is too large to read in full. Its keys are spread evenly over its token range, so
-			// extrapolate from the part read so far. That part may lack a few large values, so keep the size from
-			// random sampling unless its key count is clearly too high.
+			// The key group is too large to read in full. Make a second estimate from the part read so far, since
+			// the keys are spread evenly over the group's token range. This estimate may miss a few large values,
+			// so use it only if the first estimate, from random sampling, clearly has too many keys.
 			read := tally.Counts().Total
 			size := usage.ScaleSize(read, (1<<32)/float64(rec.Token-first+1))
 			standardError := float64(size.Keys) / math.Sqrt(float64(read.Keys))
@@ -167,10 +167,12 @@ func (r *localKeyCounter) countExactly(ctx context.Context) (part usage.QueryRes
 		}
 		if unchecked >= clockCheckBytes && rec.Token != previous {
 			unchecked = 0
-			// Choose a stopping point that reveals no key's token (hash). The client receives that point as its
-			// cursor, and must not learn the hashes of keys that it may not read. So stop at a round number between
-			// two tokens. All keys of a group share the upper token bits, which any point inside the group would
-			// reveal, so allow extra time to finish a group.
+			// Decide whether to stop here. The client receives the stopping point as its cursor, but must not learn
+			// the tokens (hashes) of keys that it may not read. The stopping point is therefore a round number
+			// between two tokens.
+			//
+			// Allow extra time to finish a key group. Stopping inside it would reveal the token bits that its keys
+			// share.
 			overdue := run.Since(until)
 			inGroup := rec.Token>>32 == previous>>32
 			if inGroup {

@@ -9,9 +9,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A causal write at a low consistency level may replace a value while Paxos is re-proposing that value. The
-// re-proposed copy has a new dot, so a merge would bring the value back. This file detects the case from the
-// owner's record before the merge (rule: missed-seal).
+// This file keeps Paxos from resurrecting a replaced value (rule: missed-seal). A causal write at a low consistency
+// level may replace a value while Paxos is re-proposing that value. The re-proposed copy has a new dot, so an
+// ordinary merge would keep it as if it were a new write.
 
 // MergeDroppingReplacedValues merges an incoming record with the owner's record, without resurrecting replaced
 // values. Paxos may have copied a value under a new dot while a causal write replaced the original at this owner.
@@ -53,8 +53,9 @@ func isReproposedValue(s vclock.Sibling) bool {
 	return end == headerBytes || binary.LittleEndian.Uint64(s.Value[end-8:]) != s.Dot.Stamp
 }
 
-// wasReplacedDuringReproposal reports whether a causal write in own has certainly replaced the original of
-// reproposed, a sibling of incoming. The race is as follows (see TestSimTraps):
+// wasReplacedDuringReproposal reports whether a value that Paxos has re-proposed was certainly replaced by a causal
+// write at this owner. Its arguments are the owner's record, the value, and the record in which the value arrived.
+// With owners A, B and C, the race is as follows (see TestSimTraps):
 //
 //  1. All owners hold a value with the dot 10. C is cut off.
 //  2. A and B re-propose the value under ballot 20.
@@ -70,23 +71,23 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 		return false
 	}
 	h := decodeHeader(&reproposed)
-	// Check that the owner once held this value: the highest ballot in the owner's history must be the ballot that
-	// wrote the value. A higher ballot proves nothing, because an owner can receive ballot 15 without ever seeing
-	// ballot 12.
+	// Check that the owner once held this value, by comparing the ballot that wrote the value with the owner's
+	// highest ballot. They must be equal. It is not enough for the owner's ballot to be higher, because owners can
+	// miss ballots.
 	var written uint64
 	if n := len(h.Receipts); n > 0 {
 		written = h.Receipts[n-1].Ballot
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// Keep the re-proposed value if a newer write has overwritten all siblings at this owner. The newer write may
-	// be a Paxos proposal that failed, in which case the key still needs the value.
+	// If the value is below the floor, a newer write has overwritten this owner's whole record. That does not prove
+	// that the value is obsolete, because the newer write may be a Paxos proposal that failed.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
 	}
-	// Drop the value only if a causal write newer than the re-proposal has replaced it. Any other replacement may
-	// still be undone, and the key would then need this value again.
+	// The value is certainly obsolete only if it was replaced by a causal write that is newer than the re-proposal.
+	// A Paxos write or an older causal write may still be undone, and the key would then need this value again.
 	replaced := false
 	for _, s := range own.Siblings {
 		switch d := ToClientSibling(s).Dot; {
@@ -103,7 +104,8 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 	return replaced
 }
 
-// hasPaxosSiblingWithVersion reports whether set has a sibling that was sent under a ballot and has the version d.
+// hasPaxosSiblingWithVersion reports whether set has a sibling that Paxos wrote or re-proposed, and that clients
+// see as version d.
 func hasPaxosSiblingWithVersion(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && ToClientSibling(s).Dot == d })
 }
@@ -114,7 +116,8 @@ func hasPaxosSiblingWithVersion(set vclock.Set, d vclock.Dot) bool {
 func HasMissedBallot(writeRecord, ownerRecord vclock.Set) bool {
 	ballot := highestBallot(ownerRecord.History)
 	if i := paxosSiblingIndex(ownerRecord); i >= 0 {
-		// The version vector may have been pruned, so also consider the ballot that wrote this sibling.
+		// The owner's highest ballot may have been pruned from its version vector. The sibling that Paxos wrote
+		// still has its ballot as its timestamp.
 		ballot = max(ballot, ownerRecord.Siblings[i].Dot.Stamp)
 	}
 	return ballot != 0 && !writeRecord.Contains(WriteIDForBallot(ballot))

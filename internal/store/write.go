@@ -79,7 +79,7 @@ type WriteBatch struct {
 // in advance, because the caller may have reused the record's memory by then.
 type acceptedRecord struct {
 	index              int              // index in WriteBatch.Records
-	needsRetryTracking bool             // whether to remember if this write became the key's newest version
+	needsRetryTracking bool             // a coordinator may need to know whether readers could see this write
 	parent             vclock.Dot       // for a Paxos write, the ID of the last-writer-wins write that it was computed from
 	paxosSibling       vclock.Dot       // if a causal record includes a version written by Paxos, that version's ID
 	promise            paxos.PromiseRef // for a Paxos write, the promise of its key
@@ -176,9 +176,9 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 	return Handled
 }
 
-// needsRetryTracking reports whether this node must keep track of rec becoming the newest version of its key, which
-// makes it visible to readers. A coordinator needs to know that before it retries a write with a new timestamp. If
-// a reader has already seen the first attempt, the retry could apply the write twice (rule: plain-once).
+// needsRetryTracking reports whether this node must track rec's visibility to readers. Before a coordinator retries
+// a write with a new timestamp, it needs to know whether the first attempt was ever the key's newest version. If
+// so, a reader may have seen it, and the retry could apply the write twice (rule: plain-once).
 //
 // Only last-writer-wins and Paxos writes are tracked. A copy that arrives through repair is tracked too, unless the
 // client's call has already timed out.
@@ -210,8 +210,9 @@ func (s *Store) ApplyWriteAndWait(w *WriteBatch) error {
 	return err
 }
 
-// CheckAcceptsWrites returns OK if this node currently accepts writes, and marks the node as having data. It
-// returns NotReady while a join blocks writes, and NoSpace if a full disk does.
+// CheckAcceptsWrites returns OK if this node currently accepts writes. It returns NotReady while a new node is
+// joining an empty cluster, and NoSpace if a full disk blocks writes. After it has returned OK, this node no longer
+// counts as empty.
 func (s *Store) CheckAcceptsWrites() replica.Status {
 	s.Clock.MarkInUse()
 	asyncNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
@@ -321,8 +322,9 @@ func (s *Store) AckReadRepairFromDisk(w *WriteBatch) (acked bool) {
 	return true
 }
 
-// readRepairAnswer returns the reply to a read repair whose record has been stored. d is the write ID of that
-// record. newer is the ID of a later local write to the same key, or zero.
+// readRepairAnswer returns the reply to a read repair that has stored write d. The reply is a rejection if a Paxos
+// ballot may still undo d, and an acknowledgement otherwise. If this node has a later write to the key, the caller
+// passes its ID as newer.
 func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.ManyAnswer {
 	if s.mayPaxosUndoWrite(token, d, newer) {
 		return replica.ManyAnswer{Status: replica.Superseded}
@@ -333,18 +335,20 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	return replica.ManyAnswer{Dot: s.Ballots.newerDotForReadRepair(token, d, newer)}
 }
 
-// RejectionForForgottenPromises returns a reply that rejects the read repair of write d. It is used when this node
-// has forgotten Paxos promises, for example in a restart, and one of those ballots may still overwrite d.
+// RejectionForForgottenPromises returns a reply that rejects the read repair of write d. It is used when a Paxos
+// ballot may still overwrite d, but this node cannot be sure because it has forgotten its promises, for example in
+// a restart.
 //
-// A reader recognizes this kind of rejection because its Dot is d itself. Reads limited to one data centre ignore
-// it.
+// The reply carries d in its Dot field, which distinguishes it from other rejections. Reads limited to one data
+// centre ignore it.
 func RejectionForForgottenPromises(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
 
-// mayPaxosUndoWrite reports whether a Paxos proposer that has not seen write d may overwrite it with an older
-// value. If so, a read repair of d must not count this replica towards its quorum (rule: firm). newer identifies a
-// later local write to the same key, or is zero.
+// mayPaxosUndoWrite reports whether a Paxos proposer may have missed write d, and so may overwrite it with an older
+// value. If so, a read repair of d must not count this replica towards its quorum (rule: firm).
+//
+// If this node has a later write to the key, the caller passes its ID as newer.
 func (s *Store) mayPaxosUndoWrite(token uint64, d, newer vclock.Dot) bool {
 	if d.Strong() {
 		return false
@@ -430,7 +434,8 @@ func (s *Store) mayAckImmediately(w *WriteBatch) bool {
 // stops if the WAL has completed no write for walActiveWindow, because the disk may be hung.
 const walActiveWindow = 20 * time.Millisecond
 
-// wasWALRecentlyActive reports whether the WAL completed a write that began within walActiveWindow of t.
+// wasWALRecentlyActive reports whether the WAL was making progress around time t, which shows that the disk was not
+// hung. It compares t with the start time of the last client write that a group commit completed.
 func (s *Store) wasWALRecentlyActive(t time.Time) bool {
 	return time.Duration(t.UnixNano()-s.walActiveAt.Load()).Abs() < walActiveWindow
 }
@@ -446,8 +451,8 @@ func (w *WriteBatch) finish(err error) {
 		w.store.Throttle.RecordWriteEnd(w.Began, w.batch, err)
 	}
 	if err != nil {
-		// Tell the Done callback not to expect a call of Config.GroupDone. The WAL can report a failure on any
-		// goroutine, outside a group commit.
+		// The WAL can report a failure on any goroutine, outside a group commit. The Done callback must therefore
+		// not postpone any work until the end of the group commit (Config.GroupDone), which may never come.
 		w.InGroup = false
 		w.store.recordIfNoSpaceError(err)
 	}

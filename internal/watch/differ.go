@@ -34,8 +34,8 @@ type Update[T any] struct {
 	// CaughtUp is true if the states reflect all writes that were acknowledged before AsOf.
 	CaughtUp bool
 	AsOf     time.Time
-	// Stale is non-nil if the node has been unable for StaleAfter to confirm that the watch is up to date. The
-	// error gives the reason.
+	// Stale is non-nil if the watch may be out of date, and gives the reason. It is set when the node has had no
+	// confirmation for the duration StaleAfter.
 	Stale error
 }
 
@@ -66,8 +66,7 @@ type Event[T any] struct {
 // A StateDiffer turns states into events by comparing them with what one consumer has already received. It is therefore
 // safe to pass it a state twice, or to pass a full snapshot when the changed keys are unknown.
 type StateDiffer[T any] struct {
-	// inOrder holds the keys delivered to the consumer that arrived in ascending token order, as most keys of a
-	// large snapshot do. The remaining keys are in the map others.
+	// inOrder holds the delivered keys that arrived in ascending token order, as most keys of a large snapshot do.
 	inOrder tokenOrderedList[deliveredKeyState]
 	// others holds the delivered keys that arrived out of token order.
 	others map[string]*deliveredKeyState
@@ -90,8 +89,8 @@ type deliveredKeyState struct {
 	key      string
 	hash     uint64
 	deadline int64
-	// snapshot is the value of StateDiffer.snapshots when the key was last seen. It is used to find the keys that are
-	// missing from a new snapshot.
+	// snapshot is the number of the latest full snapshot when the key was last seen. If the number is out of date
+	// after a new snapshot, that snapshot did not contain the key.
 	snapshot uint32
 }
 
@@ -106,9 +105,9 @@ func NewStateDiffer[T any](filter wire.KeyFilter, cursor string) (*StateDiffer[T
 	return &StateDiffer[T]{others: map[string]*deliveredKeyState{}, sum: empty, emptySum: empty, resumeCursor: cursor}, nil
 }
 
-// CanAcceptSnapshotInParts reports whether the consumer has no live keys and is not resuming from a cursor. Only then may a
-// snapshot be passed to the StateDiffer in pieces. Otherwise, known keys that are missing from one piece would be
-// reported as deleted.
+// CanAcceptSnapshotInParts reports whether a snapshot may be passed to the StateDiffer in pieces. That is safe only
+// if the consumer knows of no existing keys and is not resuming from a cursor. Otherwise, known keys that are
+// missing from one piece would be reported as deleted.
 func (t *StateDiffer[T]) CanAcceptSnapshotInParts() bool {
 	return t.resumeCursor == "" && len(t.inOrder.items) == t.deadKeys && len(t.others) == 0
 }

@@ -24,7 +24,7 @@ type Catalog struct {
 
 	remote *BucketClient
 	listed map[Name]bool
-	// unfinished holds the temporary files of incomplete DirBucket.Put calls, by file name.
+	// unfinished holds the temporary files that incomplete uploads have left in a DirBucket, by file name.
 	unfinished map[string]Name
 	heads      map[Name]*Upload
 	// uploads lists the intact uploads, from which Histories is built.
@@ -182,8 +182,8 @@ func (c *Catalog) headObjectNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {
 		if a.Kind == Placement && b.Kind == Placement {
-			// A node may upload the same cluster topology several times. Sort the copies by end time alone, so that
-			// the copy with the newest encryption key comes first.
+			// A node may upload the same cluster topology several times. The latest copy should come first, because
+			// it has the newest encryption key. Clear the start times, so that the copies are sorted by end time.
 			a.From = 0
 			b.From = 0
 		}
@@ -287,8 +287,8 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 	})
 }
 
-// recordMissingUploads adds errors about missing uploads to c.Defects. An unreadable upload also looks missing,
-// because the histories leave it out. For such an upload, the added error says why the read failed.
+// recordMissingUploads adds errors about missing uploads to c.Defects. If an upload only seems to be missing
+// because it could not be read, the added error says why the read failed.
 func (c *Catalog) recordMissingUploads(missingUploads []*BadObjectError) {
 	known := c.Defects
 	for _, a := range missingUploads {
@@ -303,9 +303,9 @@ func (c *Catalog) recordMissingUploads(missingUploads []*BadObjectError) {
 	}
 }
 
-// IsDefectHarmless reports whether defect concerns a missing object that no restore needs, which is either:
-//   - a log segment whose whole period can be restored from other uploads, or
-//   - a backup after which every time can be restored from other uploads.
+// IsDefectHarmless reports whether defect concerns a missing object that no restore needs. A log segment is not
+// needed if other uploads can restore its whole period. A backup is not needed if other uploads can restore every
+// time since that backup.
 func (c *Catalog) IsDefectHarmless(defect *BadObjectError) bool {
 	h := c.History(defect.name.Cluster)
 	if !defect.missing || h == nil || h.Covered == nil || defect.name.Kind == Placement {
@@ -348,8 +348,9 @@ func (c *Catalog) CheckNotForked() error {
 	return nil
 }
 
-// CheckMayWrite returns an error unless the cluster with this ID and origin may write to the bucket with the
-// catalog's keys.
+// CheckMayWrite returns an error if the given cluster must not write to the bucket, because the archive belongs to
+// an unrelated cluster or cannot be read with the configured encryption keys. If the cluster was restored from
+// another cluster, origin identifies that parent, whose archive it may continue.
 func (c *Catalog) CheckMayWrite(ctx context.Context, cluster string, origin RestorePoint) error {
 	own := c.NewestUpload(func(n Name) bool {
 		return n.Cluster == cluster || (origin.Generation > 0 && n.Cluster == origin.Cluster)

@@ -129,8 +129,8 @@ func (p *Pruner) assertDeletesAreSafe(c *Catalog, objects []string, keepFrom int
 	}
 }
 
-// withoutUploads returns a catalog with the histories and defects that c would have without the uploads that match
-// isGone.
+// withoutUploads predicts what would remain restorable if the uploads selected by isGone were deleted. It returns a
+// new catalog that is built from the other uploads.
 func (c *Catalog) withoutUploads(isGone func(*Upload) bool) *Catalog {
 	left := new(Catalog)
 	left.buildHistories(slices.DeleteFunc(slices.Clone(c.uploads), isGone))

@@ -175,9 +175,8 @@ func (p *pageReader) decodeCurrentPage() (err error) {
 	return nil
 }
 
-// maybeFreeBuffers frees all buffers except the decoded records if the current page is the last of its
-// fetched batch. That halves the memory for merging thousands of log segments, which are fetched one page at a
-// time.
+// maybeFreeBuffers frees the read buffers once all fetched pages have been used. It keeps the decoded records. This
+// halves the memory for merging thousands of log segments, which are fetched one page at a time.
 func (p *pageReader) maybeFreeBuffers() {
 	if len(p.window.entries) == 0 {
 		p.window.data = nil

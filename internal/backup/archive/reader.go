@@ -65,7 +65,8 @@ func (v *PointInTimeView) NewReader(ctx context.Context, wanted TokenFilter) *Re
 }
 
 // EstimateReaderBytes returns about how much memory one Reader needs for the log segments and incremental backups
-// that it merges. It samples the tokens, since neighbouring partitions mostly need the same uploads.
+// that it merges. It looks at only a sample of the partitions, since neighbouring partitions mostly need the same
+// uploads.
 func (v *PointInTimeView) EstimateReaderBytes() int64 {
 	const samples = 64
 	uploads := map[*Upload]bool{}
@@ -217,8 +218,8 @@ func (r *Reader) mergeRecord(c *cursor) error {
 	return nil
 }
 
-// findOrAddKeyVersions returns the entry for a key of the current token, adding it if necessary. It reuses the
-// memory of earlier entries.
+// findOrAddKeyVersions returns the entry of r.keys that collects the archived records of key, adding it if
+// necessary. A new entry reuses the memory of an earlier one.
 func (r *Reader) findOrAddKeyVersions(key []byte) *keyVersions {
 	for i := range r.keys {
 		if bytes.Equal(r.keys[i].all.Key, key) {
@@ -245,7 +246,8 @@ func mergeInto(dst, r *replica.Record) error {
 	return err
 }
 
-// emitCurrentKeys passes the keys of the current token to the sink.
+// emitCurrentKeys merges the records collected for each key in r.keys, and passes one record per key to the sink.
+// It then empties r.keys.
 func (r *Reader) emitCurrentKeys() error {
 	if len(r.keys) > 1 {
 		slices.SortFunc(r.keys, func(a, b keyVersions) int { return bytes.Compare(a.all.Key, b.all.Key) })

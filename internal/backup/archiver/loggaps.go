@@ -25,15 +25,15 @@ import (
 const (
 	// Every floorInterval, the node saves a lower bound for the timestamps of its future writes.
 	floorInterval = 5 * time.Second
-	// floorLag is how far the saved lower bound for write timestamps stays behind the clock. Writes that are still
-	// in flight then normally satisfy the bound.
+	// floorLag is subtracted from the current time when the node saves a lower bound for the timestamps of its
+	// future writes. It allows for writes that already have a timestamp but have not arrived yet.
 	floorLag = 2 * time.Second
 	// maxGapBounds limits the number of log gaps whose timestamp ranges the node remembers. At the limit, the
 	// second oldest is forgotten.
 	maxGapBounds = 64
 
-	// After a change of owners, a node waits for the other members to upload their logs, which may save it a base
-	// backup. maxWaitForUploadingMember limits the wait for a member whose uploads are working.
+	// maxWaitForUploadingMember limits how long a node waits, after a change of owners, for the log of a member
+	// whose archiving works. That log may make a new base backup unnecessary.
 	maxWaitForUploadingMember = 10 * time.Minute
 	// maxWaitForFailingMember limits how long a node waits, after a change of owners, for the log of a member whose
 	// archiving has failed or that does not answer.
@@ -42,8 +42,9 @@ const (
 	maxMoveDelay = 2 * time.Minute
 )
 
-// A gapTimestampRange says which records may be missing from a gap in the archived log: those with timestamps in
-// (Stamp, ceiling]. The gap lasts from the time Through until the node's current log stream began.
+// A gapTimestampRange bounds the timestamps of the records that a gap in the archived log may have left out. For a
+// range r, they lie in (r.Stamp, r.ceiling]. The gap begins at r.Through, and ends where the node's current log
+// stream begins.
 type gapTimestampRange struct {
 	store.UnarchivedTimestampBound
 	ceiling uint64
@@ -57,9 +58,9 @@ type gapBackupPlan struct {
 	gapTimestampRange
 	pin   *store.ArchivePosition
 	epoch uint64
-	// needsLogFrom is nonzero if the backup omits the writes made after the gap, which a restore must then read
-	// from the archived log. It is the time at which that log resumed. The backup records it as its start time, so
-	// that a restore uses the backup only together with the log from that time on.
+	// needsLogFrom is the time at which the archived log resumed, if the backup relies on that log for later
+	// writes. Otherwise it is zero. It is stored as the backup's start time, so that a restore also reads the log
+	// from then on.
 	needsLogFrom int64
 }
 
@@ -135,8 +136,8 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, bound := range a.mu.gapBounds {
-		// Any timestamp range that was recorded before the log gap began includes all the missing records. Use the
-		// last such range, which is the narrowest.
+		// Find a bound on the timestamps of the records that are missing from the log. Any bound from before the
+		// log gap is valid. Use the last one, which is the narrowest.
 		applies := bound.Through < gap.Archived.From || (bound.Stream == gap.Stream && bound.Through <= gap.Archived.Through)
 		if applies && bound.generation == fill.generation && s.history.HasAllLogSegmentsUpTo(s.last) {
 			fill.gapTimestampRange = bound
@@ -144,12 +145,13 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 		}
 	}
 	fill.Stream = gap.Stream
-	// fill.Through is the time since which the backup claims to contain all changes. Do not let that claim reach
-	// back before s.pin, the log position since which the store has retained tombstones. The backup always omits
-	// the records up to the tombstone GC horizons that were saved in s.pin.
+	// The backup claims to contain all changes since fill.Through, including deletes. That time must not be earlier
+	// than s.pin, where the store began to retain tombstones for the archive. The backup omits all records that
+	// were at or below the tombstone GC horizons then.
 	fill.Through = max(fill.Through, gap.Archived.From, min(s.pin.Through, gap.Archived.Through))
-	// Include all records with timestamps after the start of the gap. A later base backup may be complete only up
-	// to some time inside the gap. Once the older log is pruned, this backup must cover everything after that time.
+	// Include all records with timestamps after the start of the log gap. A future restore may start from a base
+	// backup that is complete only up to some time inside the gap. If the older log has been pruned by then, this
+	// backup must supply the rest.
 	fill.Stamp = min(fill.Stamp, vclock.NewStamp(archive.TimeFromMillis(fill.Through)))
 	return fill
 }
@@ -209,9 +211,8 @@ func (a *Archiver) hasUnfilledLogGap() bool {
 func (s *auditSnapshot) maxWaitForPeerLogUploads(reports []memberProgressReport) (limit time.Duration) {
 	placement := archive.LastOwnershipChangeEpoch(s.Epoch)
 	for i, r := range reports {
-		// r.Placement identifies the partition owners that the member knew when it last checked the bucket. A
-		// member uploads its log before each check. So if r.Placement is current, the member has uploaded its log
-		// since the owners changed.
+		// Check whether the member has uploaded its log since the owners changed. It has if it knew the current
+		// owners (r.Placement) when it last audited the bucket, because a member uploads its log before each audit.
 		isDone := !r.FillsGap && r.Placement >= placement
 		switch n := &s.Nodes[i]; {
 		case isDone || n.Local() || !n.Up() || !s.HoldsData(i):

@@ -47,8 +47,8 @@ func IsEncoded(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 // IsItemName reports whether s is the name of an item in a key group, rather than a cursor. Users may pass either
 // to resume the scan of a group.
 //
-// It returns false for a corrupted cursor. It returns true for the full key of an item in another group, because a
-// group that serves as a secondary index may use such keys as its item names.
+// A corrupted cursor still counts as a cursor. A key from another group counts as an item name, because a secondary
+// index may name its items after the keys that they point to.
 func IsItemName(s, scannedGroup string) bool {
 	return s != "" && !IsEncoded(s) && !isMangledGroupKey(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
 }
@@ -70,8 +70,9 @@ func Decode(cursor string) (string, error) {
 	return string(b[:end]), nil
 }
 
-// isMangledGroupKey reports whether s looks like a group key whose invalid UTF-8 was replaced with U+FFFD, as JSON encoders
-// do. Such a key starts with U+FFFD and still contains its padding bytes, whose values are 1 to 16.
+// isMangledGroupKey reports whether s looks like a key from a key group that was damaged by a text encoding such as
+// JSON. Such encodings replace the key's leading 0xff byte with U+FFFD, but keep its padding bytes, whose values
+// are 1 to 16. See package group for the key's layout.
 func isMangledGroupKey(s string) bool {
 	isPadding := func(r rune) bool { return r >= 1 && r <= 16 }
 	return strings.HasPrefix(s, "\ufffd") && utf8.ValidString(s) && strings.ContainsFunc(s, isPadding)

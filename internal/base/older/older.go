@@ -10,6 +10,6 @@ import "example.com/kvstore/internal/bridge"
 // Restarting the node without this setting simulates an upgrade.
 func LimitDataFormat(options any, format int) { bridge.OptionsOf(options).UpToFormat(format) }
 
-// BeforeFormat3 makes a node imitate v0.2.0, the last release before data format 3 added Paxos. Like that release,
-// the node bootstraps clusters in format 1.
+// BeforeFormat3 makes a node imitate v0.2.0, the last release without Paxos. That release supports data formats 1
+// and 2, and creates new clusters in format 1.
 func BeforeFormat3(options any) { LimitDataFormat(options, 2) }

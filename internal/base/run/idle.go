@@ -76,7 +76,9 @@ func (m *IdleMeter) Read() (cores, idle float64) {
 // that comes in bursts causes such waits even if cores are idle on average.
 func (m *IdleMeter) SchedulingDelay() time.Duration { return m.last.Load().coreDelay }
 
-// nextWithAverages computes the moving averages of the sample next from the previous sample c, and returns next.
+// nextWithAverages fills in the moving averages of a new sample and returns it. The receiver is the previous
+// sample.
+//
 // The number of idle cores is the lower of two measurements: the unused part of this process's CPU quota, and the
 // cores that no process was using.
 func (c *cpuSample) nextWithAverages(next cpuSample) *cpuSample {

@@ -3,26 +3,28 @@
 package worst
 
 const (
-	// Bounds makes the LSM tree's quick check for a newer version of a key, which uses only table metadata, give a
-	// false positive for half of all writes.
+	// Bounds is a test switch that adds false positives when the LSM tree checks its table metadata for a newer
+	// version of a key. It affects half of all writes.
 	Bounds = false
 	// Filters makes every table filter report a possible match for every key.
 	Filters = false
 	// Caches makes every lookup in the memtables and the cache miss, so that all reads take the disk path.
 	Caches = false
-	// Slots makes a Paxos acceptor forget recent writes almost immediately, by shrinking its hash tables of them to two
-	// slots each.
+	// Slots is a test switch that makes a Paxos acceptor forget recent writes almost immediately. Each hash table
+	// that tracks those writes gets only two slots.
 	Slots = false
-	// Leases removes the time for which competing writes wait for a promised Paxos ballot to finish.
+	// Leases is a test switch that makes Paxos leases expire immediately, so that competing writes do not wait for
+	// a promised ballot to finish.
 	Leases = false
 	// Blankets makes a Paxos acceptor replace its per-key promises, as early as allowed, with a single promise for
 	// all keys.
 	Blankets = false
-	// Sums treats all partition checksums as unknown, so that they never prove two replicas equal.
+	// Sums is a test switch that makes all partition checksums unknown, so that they never prove two replicas
+	// equal.
 	Sums = false
 	// Digests makes owners answer digest reads with a digest even for small values.
 	Digests = false
-	// Latency randomly marks each owner as slow or fast on every call.
+	// Latency is a test switch that varies which owners a call prefers, by marking each as slow or fast at random.
 	Latency = false
 )
 

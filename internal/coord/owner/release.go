@@ -9,7 +9,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// releasedPrepares remembers the most recently released Paxos prepares, because a release can overtake its prepare:
+// releasedPrepares remembers the Paxos prepare requests that proposers have most recently released (withdrawn). It
+// is needed because a release can overtake its prepare:
 //
 //  1. Owner B delays a prepare from proposer A until B learns A's epoch or has synced its upper bound on ballots.
 //  2. Another owner refuses the prepare, and A releases it. B finds nothing to release.

@@ -27,9 +27,8 @@ const (
 	pollEvery = 250 * time.Millisecond
 	// batchDelay is how long hints are collected so that they share one sync.
 	batchDelay = 20 * time.Millisecond
-	// urgentBatchDelay is how long hints are collected before a sync if a caller is waiting for it. With no delay
-	// at all, the hint goroutine would race with the WAL's goroutine, which would make simulation tests
-	// nondeterministic.
+	// urgentBatchDelay replaces batchDelay when a caller is waiting. It is above zero to keep simulation tests
+	// deterministic: without a delay, the hint goroutine and the WAL goroutine could run in either order.
 	urgentBatchDelay = 2 * time.Millisecond
 	// yieldEvery is how many hints are stored or deleted before other goroutines get a turn.
 	yieldEvery = 16
@@ -130,9 +129,9 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, maxBytesPer
 			h.handoff.Kept(hint.Target, 1, e.Size())
 			h.minSloppyStamp = min(h.minSloppyStamp, sloppyHintTimestamp(&hint))
 			if hint.Counted {
-				// Mark this node as having data, because a sloppy-quorum hint may be the only copy of an
-				// acknowledged write. Otherwise the cluster could seem empty, and a new node would join without
-				// copying any data.
+				// A sloppy-quorum hint counts as data, because it may be the only copy of an acknowledged write. If
+				// no node reported any data, a new node would take the cluster to be empty, and join without
+				// copying anything.
 				st.JoinFence.MarkHasData()
 			}
 		} else if mark, err := replica.DecodeMark(e.Key); err == nil {
@@ -169,13 +168,13 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 	case status != replica.OK:
 		done(status)
 	case h.store.Place().Number != epoch && !h.store.Place().Movable():
-		// Reject a hint from another epoch, because the key's owners may have changed. This cluster has not enabled
-		// rebalancing yet, so it would never redirect the hint to the new owners.
+		// Reject a hint from another epoch, because the key's owners may have changed. Stored hints are redirected
+		// to new owners only once the cluster has begun its first rebalancing.
 		done(replica.NotReady)
 	case h.store.Damage.IsReplacingLostNode():
-		// Reject the hint, because this node replaces a lost node and cannot tell whether the hint is too old. The
-		// lost node may have promised to reject old hints, so that the owners could purge tombstones. A hint that
-		// breaks the promise could resurrect a deleted key.
+		// Reject the hint, because it may be old enough to resurrect a deleted key. Nodes promise to reject such
+		// hints before tombstones are purged. This node replaces a lost node, and does not know what that node
+		// promised.
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, sloppy: true, done: done})
@@ -260,7 +259,8 @@ func (h *Hints) dirtyMarkFor(owner uint64, key []byte) replica.Mark {
 	return replica.Mark{Target: owner, Partition: uint32(h.store.Place().Partition(key))}
 }
 
-// addPendingWork calls add with the pending work locked, and wakes the loop.
+// addPendingWork queues work for the goroutine that stores and delivers hints, and wakes that goroutine. The
+// callback adds the work to the queue, and runs with h.mu held.
 func (h *Hints) addPendingWork(urgent bool, add func(*pendingWork)) {
 	h.mu.Lock()
 	add(&h.mu.pendingWork)

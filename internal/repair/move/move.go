@@ -50,9 +50,11 @@ type Mover struct {
 	// the cluster has accepted the new values, or the node has given up proposing them.
 	optionsAgreed chan struct{}
 	// closedStamp is the timestamp up to which this node rejects new writes to moving partitions. It is raised when
-	// a new owner has lost data and copies the partitions again. That owner may have acknowledged and lost a write
-	// that is still on its way here. If this node accepted the write after the copying, the write's quorum would
-	// count a copy that no longer exists.
+	// a new owner has lost data and copies the partitions again. That prevents this race:
+	//
+	//  1. The new owner acknowledges a write, and then loses it.
+	//  2. It copies the partition from this node, which has not received the write yet.
+	//  3. This node acknowledges the write. The write's quorum now counts a copy that no longer exists.
 	closedStamp atomic.Uint64
 	// reading limits the concurrent scans that read data for streaming to other nodes.
 	reading run.Semaphore
@@ -67,8 +69,8 @@ type Mover struct {
 	// stopID is 0 until a graceful shutdown begins. It then holds an ID that tells this shutdown apart from the
 	// node's earlier ones.
 	stopID atomic.Uint64
-	// delayHandoverUntil is the latest time to which this stopping node may delay handing over its partitions, to
-	// see whether the whole cluster is shutting down. It is nil before shutdown.
+	// delayHandoverUntil limits how long this node delays handing over its partitions at shutdown. The node uses
+	// the delay to find out whether the whole cluster is stopping. It is nil before shutdown.
 	delayHandoverUntil atomic.Pointer[time.Time]
 	// readinessWithheld is set while this node fails its readiness probe on purpose, to pause a rolling deployment
 	// while another owner is missing.

@@ -59,8 +59,8 @@ func (m *Mover) encodeLocalReport(v *cluster.View, lossFilter []byte) []byte {
 	pending := m.store.Moves.PartitionsToStream(v.Place)
 	lacking := v.Held.Intersect(v.InMove)
 	if m.cluster.IsDataDirConfirmedCurrent() {
-		// The data directory is known not to be an old snapshot, so its record of received partitions can be
-		// trusted. Report only the partitions that are damaged or not yet received.
+		// Report a moving partition as lacking only if it is damaged or not yet received. The stored list of
+		// received partitions can be trusted, because the data directory has not been rolled back.
 		lacking = lacking.Intersect(m.store.Damage.IncompletePartitions()).Union(pending)
 	}
 	if defences.AwaitPulls {

@@ -27,9 +27,9 @@ const (
 	// If the cluster's timestamps are ahead of the wall clock, they advance more slowly by the fraction
 	// 1/slewDivisor until the wall clock has caught up.
 	slewDivisor = 8
-	// restartSlack is the clock skew that is tolerated on top of MaxClockOffset while timestamps run ahead of the
-	// wall clock. If the whole cluster restarts in that state, each member resumes from its own last timestamp, and
-	// those may be seconds apart.
+	// restartSlack is extra tolerance for clock skew, on top of MaxClockOffset. It applies while timestamps run
+	// ahead of the wall clock. It allows for a restart of the whole cluster, after which the members resume from
+	// their own last timestamps, which may be seconds apart.
 	restartSlack = 10 * time.Second
 )
 
@@ -73,7 +73,9 @@ func (c *Clock) StampForClockSync(isNodeReady bool) (stamp uint64, isSynchronize
 	return addDurationToTimestamp(c.resumed, -ceilingAhead-c.oldSlowDiskMargin), false
 }
 
-// PhysicalTime returns the physical time on which timestamps are based.
+// PhysicalTime returns the time on which new timestamps are based. That is the wall time, or the majority's time if
+// the two differ by more than MaxClockOffset. If the majority's time is unknown, it is the later of the wall time
+// and this node's last timestamp.
 func (c *Clock) PhysicalTime() time.Time {
 	now := run.Now()
 	return c.physicalTimeAt(now, c.life.WallTimeAt(now))

@@ -134,7 +134,9 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 func (s *TimeBuckets) mergeOldest(bucketWidth, compareUpTo uint64) {
 	i := 0
 	for (*s)[i].low/bucketWidth <= compareUpTo/bucketWidth && compareUpTo/bucketWidth <= (*s)[i+1].high/bucketWidth {
-		i++ // at most two adjacent pairs can include compareUpTo, so i stays in range
+		// Do not merge these buckets: together they span compareUpTo. That happens at most twice, so i stays in
+		// range.
+		i++
 	}
 	*s = slices.Replace(*s, i, i+2, (*s)[i].mergedWith((*s)[i+1]))
 }
@@ -177,8 +179,8 @@ type ChecksumTable struct {
 	width   uint64
 	horizon func(partition int) replica.Horizon
 	buffer  []RecordSum
-	// newest buffers each partition's current time bucket. An entry is flushed to the buckets field when a record
-	// from another time range arrives.
+	// newest holds the time bucket that each partition is currently adding to. When a record from another time
+	// range arrives, that bucket is moved to the buckets field.
 	newest  []timeBucket
 	buckets []TimeBuckets
 }
@@ -222,8 +224,8 @@ func (t *ChecksumTable) flushBuffer() {
 	t.buffer = t.buffer[:0]
 }
 
-// flushNewestBucket moves the checksum that has accumulated in t.newest into the partition's list of time buckets.
-// It drops a checksum that is entirely below the tombstone GC horizon.
+// flushNewestBucket brings a partition's list of checksums up to date by adding the bucket that is still being
+// filled. If that bucket lies entirely at or below the tombstone GC horizon, it is no longer needed and is dropped.
 func (t *ChecksumTable) flushNewestBucket(partition int) {
 	if x, at := t.newest[partition], t.horizon(partition); x.high > at.Recorded {
 		t.buckets[partition].add(x, t.width, at.Promised)
