@@ -6,7 +6,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A DB exposes the internals of a *kvstore.DB. Its dynamic type also implements Node[kvstore.Item, kvstore.Consistency].
+// A DB exposes the internals of a *kvstore.DB. NodeOf offers further operations by asserting a DB to
+// Node[kvstore.Item, kvstore.Consistency], which every DB must therefore implement.
 type DB interface {
 	Member() Member
 	Judge() *Judge

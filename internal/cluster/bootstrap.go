@@ -18,8 +18,8 @@ import (
 // bootstrapSeedTimeout is how long a node with Options.Bootstrap waits for unresponsive seeds.
 const bootstrapSeedTimeout = 5 * time.Second
 
-// bootstrapWait limits how long Open waits for the cluster to form. If the seeds are not running and refuse
-// connections, forming the cluster takes only a few milliseconds.
+// bootstrapWait limits how long Open waits for the cluster to form. The node must first check that no seed belongs
+// to a cluster already. That takes only a few milliseconds if the seeds refuse connections.
 const bootstrapWait = time.Second
 
 // prepareBootstrap creates the first epoch if this new node may bootstrap a cluster. If there are no seeds to
@@ -111,8 +111,8 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 
 const (
 	// unknownMembersWait is how long a starting node that seems to be the only voter waits to hear from other
-	// members. Its directory may be an old copy from before they joined. The wait applies only if the node's seeds
-	// or its member list may include another node.
+	// members. Its directory may be an old copy from before they joined. The node skips the wait if it knows of no
+	// other member, voting or not, and no seed can lead to another node.
 	unknownMembersWait = bootstrapWait * 3 / 4
 	// redialWait is how long a node started from a backup waits to hear from other members if the backup lists no
 	// other voter. It gives running members time to reconnect.

@@ -44,9 +44,11 @@ type clockMonitor struct {
 	agreed atomic.Pointer[clock.MajorityTime]
 	mu     struct {
 		sync.Mutex
-		readings         map[string]clockReading        // keyed by node ID
-		runs             map[uint64][]memberIncarnation // keyed by member UID
-		horizonsCompared map[string]bool                // the peers, by node ID, whose tombstone GC horizons have been checked
+		readings map[string]clockReading        // keyed by node ID
+		runs     map[uint64][]memberIncarnation // keyed by member UID
+		// horizonsCompared holds the IDs of the peers whose tombstone GC horizons have been compared with the local
+		// data directory, to detect whether the directory is an old copy.
+		horizonsCompared map[string]bool
 		sample           clockPollRotation
 	}
 }
@@ -196,11 +198,11 @@ func (c *Cluster) CheckCanIssueTimestamps() error {
 // pollClocks re-evaluates the local clock and requests the time from the voters, or from a rotating subset in a
 // large cluster.
 //
-// To help detect a second process with the same node ID, it follows two rules:
-//   - A connected voter is polled even if it seems dead. It may be ignoring this node as a duplicate, and its reply
-//     would say so.
-//   - A live voter without a connection is always polled, which opens one. This node needs the connection to tell
-//     that voter from a duplicate.
+// Polling also helps to detect two processes that run with the same node ID:
+//   - A connected voter is polled even if it seems dead. It may be ignoring this node because another process has
+//     this node's ID, and its reply would say so.
+//   - A live voter without a connection is always polled, which opens one. The connection identifies the voter's
+//     process, in case a second process claims the voter's ID.
 func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
@@ -404,12 +406,11 @@ func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.MajorityTime {
 	return clock.MajorityTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
 }
 
-// countRespondingVoters returns how many voters have recently reported their time, including this node if it votes.
-// There are two exceptions:
-//   - A large cluster polls only a sample of the voters. Every voter then counts, unless it has rejected this node
-//     as a duplicate.
-//   - On a new node, the result is 0 until all live voters have replied. The node's clock must start above the
-//     cluster's highest timestamp, which any voter may hold.
+// countRespondingVoters returns how many voters count as responding, including this node if it votes.
+//
+// If only a sample of a large cluster is polled, every voter counts unless it has rejected this node as a
+// duplicate. Otherwise a voter counts if it has recently reported its time. In that case a new node gets 0 until
+// all live voters have replied, because its clock must start above the highest timestamp of any voter.
 func (c *clockMonitor) countRespondingVoters() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

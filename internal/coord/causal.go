@@ -129,7 +129,8 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 	f := w.newQuorumFailure()
 	p := v.Partition(unsafeKeyBytes(w.Key))
 	targets, need, err := chooseTargets(v, p, &f, nil)
-	// Exempt mutations from the free-space check, like deletes, because a mutation may end up deleting the key.
+	// Only a put needs the free-space check. A CRDT mutation is treated like a delete, because it may end up
+	// deleting the key.
 	addsValue := w.Op != OpDelete && w.Mutation == nil
 	if err == nil && v.AnyFull && addsValue {
 		err = c.checkFreeSpace(targets, need, &f)
@@ -195,8 +196,8 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		case err != nil:
 			return versionedResult{}, f.ErrorWithCause(err)
 		case visible && step.renewsDot:
-			// This attempt only gave the mutation a new timestamp, so return the value that the first attempt
-			// produced.
+			// The first attempt applied the CRDT mutation, and this retry only raised its timestamp. The caller's
+			// result is therefore the value that the first attempt produced.
 			return versionedResult{step.version, GetResult{Record: first}}, nil
 		case visible || !defences.Restamp:
 			if w.Mutation != nil {
@@ -274,12 +275,13 @@ type causalAttempt struct {
 	dot                vclock.Dot
 	version            vclock.Version
 	record             replica.Record
-	// absorbedRetiredActors is set if the attempt was allowed to compact a CRDT counter, by moving the totals of
-	// former writers into this node's total. The permission belongs to one owner, and lasts for one round of
-	// tombstone GC. If the attempt were stored in a later round, another owner could move the same totals, and they
-	// would count twice.
+	// absorbedRetiredActors is set if the attempt may have compacted a CRDT counter, by moving the totals of former
+	// writers into this node's total. In each round of tombstone GC, only one owner may do that. The attempt must
+	// be stored before the next round begins, or another owner could move the same totals and they would count
+	// twice.
 	absorbedRetiredActors bool
-	// renewsDot is set if the attempt only assigns a new dot to a mutation that has already taken effect.
+	// renewsDot is set if the attempt retries a CRDT mutation that the local value already includes. To avoid
+	// applying the mutation twice, the attempt only gives it a newer dot (write ID).
 	renewsDot bool
 }
 
@@ -306,9 +308,9 @@ func (c *Coordinator) applyCausalWriteLocally(
 		return step, err
 	}
 	synced := make(chan error, 1)
-	// Label the record as anti-entropy data, so that the store accepts its old siblings. The store refuses old
-	// timestamps in client writes, because they could resurrect deleted values. These siblings cannot do so, since
-	// they were just read from the same store. The precondition below still checks the age of the new value.
+	// The record may contain old siblings. The store would refuse them in a client write, for fear of resurrecting
+	// deleted values, so label the write as anti-entropy data. That is safe because the siblings were just read
+	// from this same store. The precondition below still checks the age of the new value.
 	local := &store.WriteBatch{
 		Records: []replica.KeyRecord{{Key: unsafeKeyBytes(w.Key), Record: step.record}},
 		Epoch:   v.Number,
@@ -404,12 +406,11 @@ func (c *Coordinator) buildCausalRecord(
 	return step, err
 }
 
-// awaitPendingBallot delays a causal write while this node waits for the accept of a Paxos ballot on the key.
-// That ballot may write the key's old value again, and the old value would then survive as a sibling of the new
-// value.
+// awaitPendingBallot delays a causal write while a Paxos ballot on the key is in progress at this node. The ballot
+// may rewrite the key's old value, which would then survive as a sibling of the new value.
 //
-// A write that needs a majority waits only briefly, because it can remove that sibling afterwards. A write that
-// needs fewer owners waits until the ballot finishes or times out.
+// A write that needs a majority waits only briefly, because it can remove that sibling with a ballot of its own. A
+// write that needs fewer owners cannot. If it replaces a value, it waits until the ballot finishes or times out.
 func (c *Coordinator) awaitPendingBallot(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.needsMajority(v) {
@@ -434,8 +435,8 @@ func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline t
 	return vclock.Dot{Stamp: stamp, Actor: c.store.Self.CausalActor()}, nil
 }
 
-// readLocalCopy reads this node's record of the key, and waits for the disk until the deadline at most. If the copy
-// is corrupt it returns a refusal, so that another owner coordinates the write.
+// readLocalCopy reads this node's record of the key, giving up at the deadline. If the record is corrupt, it
+// returns a refusalError, which makes another owner coordinate the write.
 func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline time.Time) (vclock.Set, error) {
 	if got, ok := c.getLocal(context.Background(), key, nil); ok {
 		return got.Set()
@@ -459,7 +460,8 @@ func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline ti
 // causalWriteNeedsPaxos reports whether a causal write must go through Paxos although enough owners have
 // acknowledged it. There are two such cases:
 //   - Another owner's record includes a Paxos ballot that this node has missed.
-//   - The write has been superseded, and a Paxos write may have read it before that.
+//   - A newer write hides the causal write, which normally calls for a retry. But a Paxos write may already have
+//     read the causal write, and a retry would then make it take effect twice.
 func (c *Coordinator) causalWriteNeedsPaxos(key string, attempt *causalAttempt, ownersRecord replica.Record) bool {
 	if !ownersRecord.Found() {
 		return false

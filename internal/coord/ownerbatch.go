@@ -176,8 +176,8 @@ func (s *ownerBatch) deliverToCoordinator(op replica.Op, answered chan<- *ownerB
 	answered <- s
 }
 
-// multicastToDataCentre sends one batch to an owner in a remote data centre. Other batches with the same keys and the
-// same route to that data centre share the message. It returns the batches that it did not send.
+// multicastToDataCentre sends a batch, first, to its owner in a remote data centre. The same message also delivers
+// each batch in others that has the same keys and can use the same relay node. It returns the rest of others.
 func (c *Coordinator) multicastToDataCentre(
 	first *ownerBatch, others ownerBatches, answered chan<- *ownerBatch, deadline time.Time,
 ) (rest ownerBatches) {

@@ -21,8 +21,9 @@ var errOverwritten = errors.New("newer writes have overtaken what was read")
 // readRepair writes a read's merged record to the stale targets, and waits until enough targets hold it. Otherwise
 // one read could see a partly replicated write and the next read miss it (invariant I4).
 //
-// mustReread asks the caller to repeat the read. It is set if an owner has reconnected. It is also set after a very
-// slow repair, during which an owner could have lost its copy and returned to service without it.
+// mustReread asks the caller to repeat the read, in two cases:
+//   - The repair has not succeeded, but an unreachable owner has reconnected and can take part in a retry.
+//   - The repair took so long that an owner could have lost the record and returned to service without it.
 //
 // The error is errPreempted if a Paxos ballot may replace the record, and errOverwritten if a newer write arrived
 // before the repair.
@@ -97,14 +98,15 @@ var errPossiblyPurged = errors.New("holds a value that another owner has deleted
 // ownerUIDs is a set of owners that a read may exclude from its next attempt.
 type ownerUIDs []uint64
 
-// addHoldersAndCheckQuorum adds the owners in the bit mask holders to d, and checks whether d now forms a quorum.
+// addHoldersAndCheckQuorum adds to d the owners that returned a possibly deleted value, and checks whether d now
+// forms a quorum. holders is a bit mask over targets.
 //
-// Reads use it when one owner has an old value and another has no record. The second owner may have deleted the
-// value and purged the tombstone, and read repair would undo that delete. So the read returns the value only if a
-// majority already holds it (rule: disputed).
+// A value is possibly deleted if it is old and another owner has no record of the key. That owner may have purged
+// the tombstone, and read repair would undo the delete. So a read returns the value only if a majority already
+// holds it (rule: disputed).
 //
-// mustReread asks the read to look for the value at the remaining owners. An error means that this search has
-// failed.
+// Without a quorum, mustReread tells the caller to ask the remaining owners. If that adds no owner to d, the result
+// is an error.
 func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders uint64, quorum replica.Need, f *QuorumFailure) (mustReread bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
@@ -127,8 +129,9 @@ func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders u
 	return false, errs.Unavailable
 }
 
-// ownersToSkipOnRetry returns the owners in d if the read can reach its quorum without them. Otherwise it returns
-// nil, and the retry asks them again in the hope that they have caught up.
+// ownersToSkipOnRetry returns the owners that a read's next attempt should not ask. It returns all of d if the
+// other live owners can form a quorum. Otherwise it returns nil, and the read asks the owners in d again, in case
+// their answers have changed.
 func (d ownerUIDs) ownersToSkipOnRetry(targets []cluster.Target, need replica.Need) (uids []uint64) {
 	if len(d) == 0 {
 		return nil

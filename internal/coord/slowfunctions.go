@@ -9,11 +9,12 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// reorderAbove is the run time of Update functions above which a queue stops serving calls in arrival order.
+// If a key's Update functions take reorderAbove or longer, the key's queued calls are served by their chance of
+// success instead of in arrival order.
 const reorderAbove = maxBatchTime / 5
 
-// maxSharedLease caps the time limit that an Update's function inherits from earlier slow Updates of its key. Other
-// calls on the key wait for the function until the limit is reached.
+// maxSharedLease caps hangTimeout, so that earlier slow Updates of a key do not make other calls wait too long for
+// an Update function that hangs.
 const maxSharedLease = 4 * time.Second
 
 // A runTimeEstimate estimates how long a key's Update functions take. It rises immediately and decays gradually.
@@ -39,8 +40,8 @@ func (q *keyQueue) reorderSlowUpdatesLocked() {
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
 	}
-	// Do not reorder if a call is retrying a write. That call must check in the value's header whether its earlier
-	// attempt took effect, and any other write from this node would overwrite the header's entry.
+	// Do not reorder if a call is retrying a write. That call learns whether its earlier attempt took effect from
+	// this node's receipt in the stored value. Any other write from this node would overwrite the receipt.
 	if anyHasSentWrite(q.calls) {
 		return
 	}
@@ -50,8 +51,8 @@ func (q *keyQueue) reorderSlowUpdatesLocked() {
 	rank := func(c *strongCall) int {
 		switch {
 		case c.lease > initialLease:
-			// The call's Update function has already run to completion, because only a completed run raises the
-			// lease above its initial value.
+			// The call's Update function has already produced a result: c.lease grows only when that function
+			// returns.
 			return hasResult
 		case c.runsFunction && c.deadline.Before(needed):
 			return lacksTime

@@ -89,8 +89,9 @@ func (a *Acceptor) dropPromisesFromAssertionsLocked(token uint64, shouldDrop fun
 	}
 }
 
-// assertVoteBreaksNoPromise asserts that a first vote for the write d breaks no promise. This catches a promise that was wrongly
-// released or forgotten.
+// assertVoteBreaksNoPromise asserts that none of the promises has a ballot above the write d, which the owner is
+// about to acknowledge. This catches a promise that was wrongly released or forgotten. It does not apply when the
+// owner repeats an earlier vote.
 func assertVoteBreaksNoPromise(d vclock.Dot, promises map[promiseForAssertions]uint64) {
 	for p := range promises {
 		invariants.Check(!d.Less(WriteIDForBallot(p.ballot)), "vote-when-visible",

@@ -43,8 +43,8 @@ func (x *outgoingExchange) transferRecords(tokens []uint64) (done int, err error
 }
 
 // transferBatch exchanges missing records with the peer, for as many of the tokens (key hashes) as fit into one
-// request. It returns the number of tokens done. Any throttling pause comes last, because the peer may time out the
-// session during a long pause.
+// request. It returns the number of tokens done. It pauses for throttling only after it has both received and sent
+// records. A long pause in between could let the peer's session expire with the batch half done.
 func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (done int, err error) {
 	msg, offered, err := x.encodeLocalVersions(tokens[:min(len(tokens), x.maxTokensPerRequest())])
 	if err != nil {
@@ -282,8 +282,9 @@ func (x *outgoingExchange) checkGCHorizonsMatchPeer() error {
 	return x.resetGCHorizons(differ)
 }
 
-// resetGCHorizons discards the partitions' tombstone GC horizons, so that the next attempt compares all their
-// records. On success it returns errHorizonReset, which aborts the current attempt.
+// resetGCHorizons discards the partitions' tombstone GC horizons, so that the next exchange compares all their
+// records. It always returns an error, to abort the current exchange. The error is errHorizonReset unless the reset
+// failed.
 func (x *outgoingExchange) resetGCHorizons(partitions ring.Set) error {
 	x.repair.life.Logger.Info("kvstore: the other owners' horizons have changed since this directory was last synced; "+
 		"all of its records are compared", "partitions", partitions.Len())

@@ -217,12 +217,12 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 	}
 }
 
-// MarkPartitionsReceived records that some partitions have been copied completely from their old owners, and clears
-// any earlier data loss in the gained partitions. It fails if data was lost during the copy.
+// MarkPartitionsReceived records that some partitions have been copied completely from their old owners. Those that
+// are new to this node stop being marked as missing data. It fails if this node lost data during the copy.
 //
-// horizons maps each partition to its old owners' tombstone GC horizon. This node adopts the horizon, but only up
-// to the start of the move. Later writes may have reached only this node, so the replicas are not known to agree on
-// them.
+// horizons maps each partition to its old owners' tombstone GC horizon. This node takes that horizon or the move's
+// start time, whichever is earlier. Writes made during the move may have reached only this node, so its horizon
+// must not cover them.
 func (m *PartitionMoves) MarkPartitionsReceived(
 	place *Place, horizons map[int]replica.Horizon, loss DataLoss, began EpochAndLossCount,
 ) error {

@@ -66,7 +66,7 @@ func (s *OfflineStore) Describe(fsys vfs.FS) (*DirSummary, error) {
 	return c, s.Store.tree.Flush()
 }
 
-// Format returns the directory's format version, which is at least the format of its epochs.
+// Format returns the directory's format version. No membership epoch saved in the directory needs a newer version.
 func (s *OfflineStore) Format() (formatVersion int) { return s.Store.tree.Format() }
 
 // ClockUpperBound returns an upper bound on all timestamps that the node has used, whether for writes, Paxos

@@ -41,8 +41,8 @@ type Config struct {
 	N                       int
 	Seed                    uint64
 	Rejoin                  bool
-	// Abandoned is set if this node owns no partitions and the members that did are gone. Open then moves the
-	// directory's contents into a subdirectory, so that the node starts empty.
+	// Abandoned is set if this node owns no partitions and all members that stored data have shut down. Open then
+	// moves the directory's contents into a subdirectory, so that the node starts empty.
 	Abandoned bool
 	// HasSeeds is set if seed addresses are configured. A node that has lost its directory needs them to find the
 	// members that have its data.
@@ -82,8 +82,8 @@ type Store struct {
 	// noSpaceAt is when a write last failed for lack of space although the disk reported free bytes, as when a
 	// quota is reached.
 	noSpaceAt atomic.Pointer[time.Time]
-	// walActiveAt is the start time, in Unix nanoseconds, of the client write that the WAL completed last. It is
-	// used to detect a hung disk under an asynchronous sync policy.
+	// walActiveAt is used to detect a hung disk under an asynchronous sync policy. Whenever the WAL completes a
+	// client write, it is set to that write's start time, in Unix nanoseconds.
 	walActiveAt   atomic.Int64
 	expiredBefore atomic.Int64 // the engine may discard values that expired before this time, in Unix milliseconds
 	// installingEpoch is set while a new epoch is being installed.
@@ -96,8 +96,8 @@ type Store struct {
 	changing run.Semaphore
 }
 
-// Open opens or creates the data directory and increments its start counter. If the node has to rejoin its cluster
-// empty, the old data is set aside first.
+// Open opens or creates the data directory, and increments the saved count of the node's starts. If the node must
+// join its cluster as a new member, for example after being removed, Open first moves the old data aside.
 func Open(life *run.Lifecycle, cfg Config) (*Store, error) {
 	s, err := openDir(life, cfg)
 	if err != nil {
@@ -240,7 +240,8 @@ func (s *Store) load() error {
 		return errs.FromOpenError(s.cfg.Dir, err)
 	}
 	s.Self.formerActorsUpTo.Store(s.Clock.PreviousRunCeiling())
-	// Check whether the node has any data. A corrupt range counts as data if other owners can repair it.
+	// Check whether the node has any data. If other owners can repair corruption, do not fail on a corrupt range,
+	// but assume that it held data.
 	for _, err := range s.tree.Scan(0, LastToken) {
 		healable := s.Damage.replicated && errors.Is(err, lsm.ErrCorrupt)
 		if err != nil && !healable {

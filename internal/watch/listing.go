@@ -50,9 +50,9 @@ type ownerSyncState struct {
 	fullyScanned bool
 	// scanning is set while a scan of the owner is queued or running.
 	scanning bool
-	// knownUpTo is a time before which the cache knows of every write that this owner stored. It advances when a
-	// scan completes or the long poll restarts, so that progress survives a failed poll. The method writesKnownUpTo
-	// adds the current poll's progress.
+	// knownUpTo is a checkpoint: the cache knows of every write that this owner stored before this time. It is
+	// saved after each complete scan and before the long poll restarts, so that a failed poll loses no progress.
+	// Use writesKnownUpTo for the current value.
 	knownUpTo  monotonicTime
 	nextScanAt monotonicTime
 	failure    error // error from the last scan

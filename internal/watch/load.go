@@ -26,8 +26,9 @@ const (
 	lateOwnerPenalty = 10 * tick
 	// maxLoads is the maximum number of concurrent initial loads. Each load holds two pages per owner.
 	maxLoads = 8
-	// largeLoadKeys is the number of keys above which a newly loaded cache waits one tick before it scans the
-	// owners outside its read quorum. The wait leaves CPU time for sending the watchers their first snapshot.
+	// largeLoadKeys is the number of keys above which an initial load counts as large. After a large load, the
+	// scans of the remaining owners are delayed briefly, to leave CPU time for sending the watchers their first
+	// snapshot.
 	largeLoadKeys = 1 << 16
 )
 
@@ -61,9 +62,10 @@ func (h *Hub) readClocks() clockReadings {
 	return clockReadings{h.now(), h.cluster.AgreedNowForExpiry()}
 }
 
-// maybeStartLoadLocked starts filling a new cache once a read quorum of owners is reporting changes. If the owner
-// at the other end of answeredLink runs a version too old to report changes, the cache is filled by a separate scan
-// of each owner instead.
+// maybeStartLoadLocked starts a new cache's initial load once a read quorum of owners is reporting changes.
+//
+// answeredLink leads to the owner that has just replied. If that owner's version is too old to report changes,
+// there is no initial load. The cache is then filled by scanning each owner separately.
 func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 	confirmed := func(s *ownerSyncState) bool { return s.subscribed }
 	if answeredLink.unsupported {

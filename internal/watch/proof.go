@@ -24,8 +24,8 @@ type partitionRangeAndLevel struct {
 	level       coord.Level
 }
 
-// A requiredReadQuorums lists the owners that must report their changes to a watch cache in one epoch. It is immutable, and
-// caches with the same partitionRangeAndLevel share it.
+// requiredReadQuorums describes which owners must report their changes to a watch cache in one epoch. It is
+// immutable, and is shared by caches that watch the same partitions at the same consistency level.
 type requiredReadQuorums struct {
 	partitionRangeAndLevel
 	owners []uint64 // the node UIDs of all owners of the partitions
@@ -132,8 +132,8 @@ func (wc *watchCache) advanceCaughtUpTimeLocked() {
 		return
 	}
 	if len(wc.hub.mu.expiring) > 0 {
-		// A value may have expired while it was being read. Queue such keys for another read before declaring the
-		// cache up to date.
+		// An expired value must be read again, because its TTL may have been renewed. A value can expire even
+		// during its read, so queue such keys now, before declaring the cache up to date.
 		wc.hub.rereadExpiredLocked(wc.hub.now())
 	}
 	proven := wc.plan.quorums[0].changesReportedUpTo(wc.sources)
@@ -195,8 +195,8 @@ func (h *Hub) wakeNewWatchersLocked() {
 func (wc *watchCache) isLoadingLocked(now monotonicTime) bool {
 	busy := func(s *ownerSyncState) bool { return s.isMakingProgress(now) }
 	healthy := func(s *ownerSyncState) bool { return busy(s) || now-s.writesKnownUpTo() <= StaleAfter }
-	// The initial load scans for keys and then reads their values. It is still running while many keys await that
-	// read.
+	// A new cache first scans for keys and then reads their values. It counts as loading while many values remain
+	// to be read.
 	working := wc.asOf == 0 && wc.reading && len(wc.dirty) > smallBatchKeys
 	for i := range wc.sources {
 		working = working || busy(&wc.sources[i])

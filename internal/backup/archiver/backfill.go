@@ -37,7 +37,8 @@ type auditSnapshot struct {
 	healthyUploaders []uint64
 	// last is the log segment that this node uploaded just before it listed the bucket.
 	last *archive.Upload
-	// pin is the position in the archived log since which the store has retained tombstones, or nil.
+	// pin is a position in this node's archived log, or nil. The store has kept all tombstones written after it, so
+	// an incremental backup can fill a later gap in the log without missing deletes.
 	pin *store.ArchivePosition
 	// waitForOtherLogs is how long this node waits for other members to complete their archived logs.
 	waitForOtherLogs time.Duration
@@ -54,8 +55,8 @@ type auditResult struct {
 	// caughtUpStreams lists the members whose data is fully archived. Each is identified by the ID of its current
 	// sequence of log segments. The list is nil while this node's own data is not fully archived.
 	caughtUpStreams []uint64
-	// since is the time from which the members in caughtUpStreams are fully archived. It is 0 if the archive lacks
-	// some of this node's data.
+	// since is the time after which what can be restored depends only on how far the members have uploaded their
+	// logs. It is 0 if this node's data is not fully archived.
 	since int64
 
 	at      int64
@@ -274,8 +275,8 @@ type backfillAction uint8
 
 const (
 	leaveAlone backfillAction = iota
-	// raiseHorizon uploads nothing yet, and prompts tombstone GC to advance its horizon first. A base backup is
-	// known to be complete only up to the horizon, so a backup with an old horizon would be of little use.
+	// raiseHorizon means that the node postpones the backup, and first prompts tombstone GC to advance its horizon.
+	// An owner may lack writes above the horizon, so a base backup with an old horizon would guarantee little.
 	raiseHorizon
 	fillLogGap
 	makeIncremental
@@ -310,8 +311,9 @@ func (m *maintenanceWorker) currentBackfillConditions(s *auditSnapshot) backfill
 	engine := m.archiver.store.Engine().Metrics()
 	c.logStreamBegan = m.archiver.lastLogSegment().StreamBegan
 	// A closing node usually leaves backups to the other owners. But writes dropped from its full upload buffer may
-	// be missing from every owner's log, so the node must back them up before it stops. An incremental backup is
-	// tried first, because it stays usable if another owner uploads a base backup later.
+	// be missing from every owner's log, so the node must back them up before it stops. It tries an incremental
+	// backup first, because another owner's later base backup could supersede this node's base backup, but not an
+	// incremental one.
 	c.closingAfterOverflow = c.closing && m.archiver.logUploader.overflowStream.Load() != 0 && !s.Alone()
 	if !s.Alone() && !c.closingAfterOverflow {
 		c.leavesToOthers = c.closing || waited < waitForOtherOwners+m.archiver.Every
@@ -370,7 +372,8 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 	case mayRevive && archive.TimestampToMillis(state.ownHorizon) <= c.rolledBackAt:
 		return raiseHorizon
 	case mayRevive:
-		// An incremental backup cannot undo the rolled-back writes, so a new base backup is needed.
+		// Only a new base backup can exclude the lost writes from a restore. An incremental backup cannot remove
+		// them.
 	case state.gap != archive.LogGap{}:
 		return fillLogGap
 	case c.closingAfterOverflow && !hasIncremental:
@@ -419,9 +422,9 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 		isArchived := status.HasBase && slices.Contains(state.caughtUpOwners, s.self)
 		if !isArchived {
 			isCaughtUp = false
-			// Writes dropped from the upload buffer may still be missing from this partition's archive. Count them
-			// as saved only if this node can do no more. That is the case if it has missed a change of owners and
-			// has already uploaded an incremental backup.
+			// The archive may still lack writes to this partition that were dropped from the upload buffer. Keep
+			// trying to back them up, with one exception. If this node has missed a change of owners and has
+			// already uploaded an incremental backup, further uploads would not help.
 			droppedWritesSaved = droppedWritesSaved && state.missedOwnerChange && m.withIncremental.Has(p)
 		}
 		if status.Suspect {
@@ -506,8 +509,8 @@ func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool
 // uploadBackupsAtClose uploads missing data during shutdown, without help from other members. It fills a gap in the
 // archived log, or uploads base backups if the node is alone or its upload buffer overflowed.
 func (m *maintenanceWorker) uploadBackupsAtClose(ctx context.Context) error {
-	// IsCaughtUp does not notice that the upload buffer has overflowed until the next log segment is uploaded, so
-	// check for pending changes too.
+	// IsCaughtUp describes the archive only as of the last uploaded log segment. The upload buffer may have
+	// overflowed and dropped writes since then, which hasUnarchivedChanges detects.
 	if (m.archiver.IsCaughtUp() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.ServesReadsInOwnCentre() {
 		return nil
 	}

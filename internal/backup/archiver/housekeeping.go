@@ -23,9 +23,9 @@ const (
 	housekeepingBurstBytes = 16 << 20
 	// For throttling, one byte written to the bucket counts as much as readsPerWrite bytes read from it.
 	readsPerWrite = 4
-	// Housekeeping gets bandwidth in proportion to the rate of log uploads. That rate is averaged over each of
-	// these periods, and the lower average counts. The long period keeps housekeeping from competing with a sudden
-	// burst of writes. The short period keeps it from competing with the calls that follow the burst.
+	// Housekeeping gets bandwidth in proportion to the rate of log uploads. That rate is the lower of two moving
+	// averages, over shortRatePeriod and longRatePeriod, so it rises slowly and falls quickly. Housekeeping thus
+	// competes neither with a burst of writes nor with the calls that follow the burst.
 	shortRatePeriod = 5 * time.Second
 	longRatePeriod  = 20 * time.Minute
 
@@ -68,8 +68,8 @@ func (b *trafficBudget) chargeAndComputePause(now time.Time, bytes int64, bytesP
 	return time.Duration(max(b.bytes-housekeepingBurstBytes, 0) / bytesPerSecond * float64(time.Second)).Round(time.Millisecond)
 }
 
-// weightedTrafficBytes returns the bytes transferred to and from the bucket so far, with reads discounted. Uploads
-// of new log segments are not counted.
+// weightedTrafficBytes returns the bucket traffic so far that counts against the housekeeping limit: the bytes
+// written, plus 1/readsPerWrite of the bytes read. Uploads of new log segments are not counted.
 func (a *Archiver) weightedTrafficBytes() int64 {
 	read, written := a.Remote.BulkBytesTransferred()
 	return written + read/readsPerWrite
@@ -82,8 +82,8 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 	pause := a.newPacer(ctx)
 	waiting, small := archive.CountSegmentsToCompact(m.ownSegments, a.Keep)
 	charged := a.weightedTrafficBytes()
-	// Allow enough extra bandwidth to back up the whole store once per retention grace period. Base backups must be
-	// renewed and verified that often, even if there are few writes.
+	// Base backups must be renewed and verified even if there are few writes. Allow enough extra bandwidth to
+	// transfer the whole store once per RetentionGracePeriod, which is a day at most.
 	renewalRate := float64(a.store.Engine().Metrics().TableBytes) / archive.RetentionGracePeriod(a.Keep).Seconds()
 	return func() error {
 		for a.currentStreamAndPlacement() == m.audited {

@@ -17,8 +17,8 @@ const MinWait = SlowAfter / 10
 // A WaitCause is something that a call can wait for.
 type WaitCause struct {
 	stage, member string
-	// isLease is set if a replica delayed a write on purpose, to let another call's Paxos ballot finish. If that
-	// wait took over two thirds of the call, the replica is not reported as slow.
+	// isLease is set if a replica delayed a write on purpose, to let another call's Paxos ballot finish.
+	// MainDelayCauses uses it to blame contention on the key rather than a slow replica.
 	isLease bool
 }
 
@@ -108,8 +108,7 @@ func (w *WaitLog) DelaysSince(key string, callStart time.Time) (delays []Delay) 
 	token := ring.Token(key)
 	s := &w.shards[token%shards]
 	// Copy the waits, so that the loop below allocates without holding the lock. An allocation can block on the
-	// garbage collector. On an overloaded node every call is slow and runs this code, so many calls would queue for
-	// the lock meanwhile.
+	// garbage collector, which on an overloaded node would make many calls queue for the lock.
 	s.Lock()
 	waits := s.waits
 	s.Unlock()
@@ -141,8 +140,8 @@ func MainDelayCauses(callDuration time.Duration, delays []Delay) (names []string
 	slices.SortStableFunc(sums, func(a, b Delay) int { return cmp.Compare(b.Took, a.Took) })
 	sums = slices.DeleteFunc(sums, func(sum Delay) bool { return sum.Took <= callDuration/5 })
 	for _, sum := range sums {
-		// A late Paxos promise is normally reported as possible contention on the key. Omit that cause if the same
-		// member's other replies were late too, because the member is then simply slow.
+		// A late Paxos promise means either contention on the key or a slow member. If the member is listed as slow
+		// anyway, leave out this ambiguous cause.
 		member := sum.Cause.member
 		isSlowMember := slices.ContainsFunc(sums, func(other Delay) bool { return other.Cause == WaitingForMember(member) })
 		if sum.Cause != WaitingForPaxosPromise(member) || !isSlowMember {

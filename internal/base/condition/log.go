@@ -35,7 +35,8 @@ type conditionHistory struct {
 	// presentSince is when the condition appeared, and absentSince is when it disappeared. Only the more recent one
 	// is set.
 	presentSince, absentSince time.Time
-	// grace is the largest Condition.Grace that the condition has had since it appeared.
+	// grace is how long the condition may last before it is logged at its full severity. It is the largest
+	// Condition.Grace reported since the condition appeared.
 	grace    time.Duration
 	endDelay time.Duration
 	// open is set when the condition's beginning is logged, and cleared when its end is logged.

@@ -34,10 +34,10 @@ func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 	q.stops = stops
 }
 
-// ShouldRestartMove reports whether to restart the running partition move in order to include owners that have
-// begun to shut down in the meantime. It picks the choice with the shorter delay:
-//   - With a restart, the stopping owners lose the time that they have waited so far.
-//   - Without a restart, the owners that were left out must wait for the running move to end.
+// ShouldRestartMove reports whether to restart the running partition move, so that it includes the owners that
+// began to shut down after it started. It compares two delays, and picks the shorter:
+//   - With a restart, the handover of the longest-waiting owner starts late by the time that it has already waited.
+//   - Without a restart, the handover of the newly stopping owners starts late by the rest of the running move.
 //
 // It assumes that a move takes half the shutdown grace period. If moves are faster, two of them fit into that
 // period, and either choice finishes in time.

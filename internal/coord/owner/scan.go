@@ -24,8 +24,8 @@ const (
 	// shortPageValues is the number of live values after which a page ends if PageOptions.Short is set: 100 to
 	// return, plus one that shows whether more follow.
 	shortPageValues = 101
-	// maxUntruncatedBytes limits the total size of a page's values before truncation. A scan that wants only keys
-	// gets truncated values, but its read repairs may still have to copy the whole values.
+	// maxUntruncatedBytes limits the total stored size of a page's values, including any bytes left out of the
+	// reply. A keys-only scan has small replies, but its read repairs may still have to copy whole values.
 	maxUntruncatedBytes = 16 * PageBytes
 	// clockCheckBytes is how many bytes of records a scan reads between deadline checks. It is less than one disk
 	// block.
@@ -67,9 +67,9 @@ func (o *Owner) serveScan(r cluster.Request) {
 // fails if the corruption is at the very start.
 //
 // The page omits tombstones and expired values older than the tombstone GC horizon, because the engine may purge
-// them at any time. The reply carries the lowest horizon in the range, so that the coordinator can interpret a
-// missing key (rule: covered). If another owner has a tombstone below that horizon for the key, the two owners
-// agree. If it has a live value, they disagree.
+// them at any time. The reply carries the lowest horizon in the range. The coordinator treats a key that is missing
+// from the page as matching another owner's tombstone below that horizon, but not as matching a live value
+// (rule: covered).
 func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, deadline time.Time) (replica.ScanReply, error) {
 	end := o.store.DetectMovesDuringScan(q.Lo, q.Hi)
 	place := o.store.Place()

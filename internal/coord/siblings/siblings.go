@@ -23,9 +23,12 @@ const (
 
 // ReplaceSeenSiblings adds value to set and removes the siblings that the writer has seen.
 //
-// It also drops siblings that have expired even by the slowest clock. They remain in the set's history, so merging
-// drops them on the other owners too, and the values that they replaced never come back. If the result would exceed
-// the sibling limits, ReplaceSeenSiblings also drops every sibling that is deleted or expired at the time now.
+// It also drops the siblings that have expired by slowestClock, the earliest time that any node's clock may show.
+// The set's version vector still covers them, so other owners drop them too when they merge the set. The values
+// that they replaced never come back.
+//
+// If the result would exceed the sibling limits, it makes room by also dropping the tombstones, and the siblings
+// that have expired by now.
 func ReplaceSeenSiblings(
 	set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowestClock time.Time,
 ) (vclock.Set, vclock.Version, error) {
@@ -45,7 +48,8 @@ func ReplaceSeenSiblings(
 
 // withoutExpired returns a copy of set without its expired siblings. It keeps two kinds, because dropping them
 // would bring old data back:
-//   - A merged CRDT value whose inputs are still live siblings. It hides those inputs from readers.
+//   - A CRDT into which Paxos has merged other siblings, if one of those is still stored and has not expired.
+//     Without the CRDT, readers would see that sibling again.
 //   - The tombstone of an emptied set or map, which records the removed items.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := findProposedCRDT(set)
@@ -111,9 +115,11 @@ func HasMergedSiblings(set vclock.Set) bool {
 	return slices.ContainsFunc(set.Siblings, findProposedCRDT(set).includes)
 }
 
-// A proposedCRDT is a counter, set or map that a Paxos write computed by merging a key's siblings. The original
-// siblings stay stored until the write commits (rule: replace-when-chosen). Reads use the proposedCRDT to recognize
-// and skip them, so that their old TTLs do not affect when the key expires. The zero value matches no sibling.
+// A proposedCRDT describes a counter, set or map into which a Paxos write has merged a key's siblings. The zero
+// value means that there is none.
+//
+// The original siblings stay stored until the write commits (rule: replace-when-chosen). Reads must skip them, or
+// their old TTLs would affect when the key expires.
 type proposedCRDT struct {
 	dot     vclock.Dot
 	context vclock.History
@@ -125,8 +131,8 @@ func findProposedCRDT(set vclock.Set) proposedCRDT {
 	if len(set.Siblings) < 2 {
 		return proposedCRDT{}
 	}
-	// Look first for a sibling whose value Paxos computed. Failing that, take one that Paxos only proposed again
-	// unchanged.
+	// Find the sibling that Paxos wrote. Prefer a new value, which may be the merge of the other siblings, to an
+	// existing value that a no-op proposal has only copied.
 	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.ToClientSibling(s).Dot.Strong() })
 	if strong < 0 {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
@@ -135,7 +141,7 @@ func findProposedCRDT(set vclock.Set) proposedCRDT {
 		return proposedCRDT{}
 	}
 	shown := paxos.ToClientSibling(set.Siblings[strong])
-	// Ignore the error: a value that is not a counter, set or map includes no other siblings.
+	// If the value is not a CRDT, decoding fails and leaves state empty. No sibling then counts as merged into it.
 	state, _ := crdt.Decode(shown.Value)
 	return proposedCRDT{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
 }
@@ -147,8 +153,8 @@ func (m proposedCRDT) includes(s vclock.Sibling) bool {
 		return m.context.Contains(s.Dot)
 	}
 	shown := paxos.ToClientSibling(s)
-	// If Paxos only proposed the siblings again unchanged, it did not merge them into m. A sibling that is a CRDT
-	// must then stay visible.
+	// A no-op Paxos proposal copies siblings without merging them. If m is such a copy, it must not hide the copied
+	// CRDTs.
 	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value)
 	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !reproposedChanges
 }
@@ -199,8 +205,8 @@ func ExpiryMillisOfRecord(r *replica.Record) int64 {
 	return LatestExpiryMillis(LiveValues(set, time.UnixMilli(1)))
 }
 
-// MergeCRDTs merges values that are counters, sets or maps. It ignores empty values, which an Update stores when
-// it writes back the empty value of an absent key.
+// MergeCRDTs merges values that are counters, sets or maps. It skips zero-length values. An Update of a missing key
+// stores such a value if its function returns its input unchanged.
 func MergeCRDTs(values []vclock.Sibling) (all crdt.State, err error) {
 	for i := range values {
 		if len(values[i].Value) == 0 {

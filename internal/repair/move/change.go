@@ -37,7 +37,8 @@ type MembershipChange struct {
 	removed       []uint64 // the UIDs of the members to remove
 	deferredJoins []string
 	agreed        bool
-	// lastCaughtUpAt is the last time at which all members being removed knew the current epoch.
+	// lastCaughtUpAt is used to detect a leaving member that is stuck in an old epoch. It is the last time at which
+	// all leaving members knew the current epoch.
 	lastCaughtUpAt time.Time
 	progress       Progress
 	// unrecoverable is non-nil if the change can never finish, because all owners of some partition have lost data.
@@ -133,8 +134,8 @@ func (c *MembershipChange) updateProgress(ctx context.Context, s *pollResult) {
 	c.progress = p
 }
 
-// Close stops tracking the change. If its new nodes are still waiting for each other in order to join together,
-// they stop waiting and join one by one.
+// Close stops tracking the change. A change holds back its new nodes until all have arrived, so that they join
+// together. Close releases any that are still held back, and they then join one by one.
 func (c *MembershipChange) Close() {
 	c.mover.mu.Lock()
 	defer c.mover.mu.Unlock()
@@ -276,9 +277,9 @@ func (c *MembershipChange) isComplete(v *cluster.View) (done bool, err error) {
 		done = done && v.AtGoal(v.Ring.Index(g.ID))
 	}
 	for _, id := range goals.Leave {
-		// A removal is normally not done while the member is still listed. But once this node has itself left the
-		// cluster (v.Self < 0), it will never see the final list. It then counts a member as removed in the last
-		// stage of leaving.
+		// A removal is normally done only when the member is gone from the member list. But if this node has itself
+		// left the cluster (v.Self < 0), it will never see the final list. It is then enough that the member has
+		// handed over all its data.
 		done = done && v.Self < 0 && v.Departing(v.Ring.Index(id))
 	}
 	if goals.N == 0 && goals.Goals == nil && c.removed == nil {

@@ -50,11 +50,13 @@ type Throttle struct {
 	}
 
 	shards [writeShards]writeStatsShard
-	// collectedIn is the number of the time interval in which the shards' write statistics were last collected.
+	// collectedIn is when the write statistics were last collected, as Unix time divided by collectInterval.
 	collectedIn atomic.Int64
 	// writeDelay is the WAL latency in nanoseconds, as of the last collection of write statistics.
-	writeDelay     atomic.Int64
-	trackedRecords atomic.Int64 // the number of entries in the shards' awaitingSync maps
+	writeDelay atomic.Int64
+	// trackedRecords counts the records that are tracked as waiting for a WAL sync. While it is 0, a completed
+	// write need not look for callbacks in the awaitingSync maps.
+	trackedRecords atomic.Int64
 }
 
 // Init must be called before any other method. Deterministic simulations pass nil for cores.
