@@ -33,8 +33,9 @@ func listenAddrCandidates(o *kvstore.Options) []string {
 	return []string{anyPort}
 }
 
-// gatewayAddrCandidates returns the addresses to try for the HTTP or Redis port: the requested address if there is
-// one, and otherwise any free port. If no address is requested and listen is the default, defaultAddr comes first.
+// gatewayAddrCandidates returns the addresses to try, in order, for the HTTP or Redis port. A requested address is
+// the only candidate. Without one, a node with the default listen address tries defaultAddr and then any free port.
+// Other nodes take any free port.
 func gatewayAddrCandidates(requested, defaultAddr, listen string) []string {
 	if requested == "" && listen == defaultListenAddr {
 		return []string{defaultAddr, anyPort}

@@ -91,8 +91,8 @@ atomic, and is safe to repeat.`,
 	})
 }
 
-// canPrompt reports whether standard input is a terminal. The null device is a character device too, and is what cron
-// and systemd provide.
+// canPrompt reports whether standard input is a terminal. It rules out the null device, which cron and systemd
+// provide, and which isTerminal mistakes for a terminal.
 func canPrompt() bool {
 	stdin, _ := os.Stdin.Stat()
 	null, _ := os.Stat(os.DevNull)
@@ -185,7 +185,8 @@ func (d *bulkDelete) confirmAndRun(ctx context.Context) error {
 	if answer := strings.ToLower(strings.TrimSpace(lines.Text())); answer != "y" && answer != "yes" {
 		return errors.New("nothing was deleted; answer y, or add --yes")
 	}
-	// The scan that counted the keys has already warned about omitted groups and keys that a grant hides.
+	// The scan that counted the keys has already warned about any keys that are left out. Discard the second scan's
+	// warnings, and limit the time spent on them.
 	d.selected.searchAllGroups = false
 	return d.run(ctx, &output{stderr: io.Discard})
 }

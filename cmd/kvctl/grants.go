@@ -220,7 +220,7 @@ func parseScalar(field string, n *yaml.Node) (string, error) {
 
 func parseScalarList(field string, n *yaml.Node) (all []string, err error) {
 	if n.Kind == yaml.ScalarNode && n.Value == "null" {
-		// encoding/json writes a nil slice as null.
+		// Accept null as an empty list, because a file generated with encoding/json has null for a nil slice.
 		return nil, nil
 	}
 	if n.Kind != yaml.SequenceNode {

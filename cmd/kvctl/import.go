@@ -127,7 +127,7 @@ type importer struct {
 	firstUnconfirmed *records.Record
 }
 
-// A batchHandler stores a batch of records, or stands in for that in a dry run.
+// A batchHandler stores a batch of records. In a dry run, it only prints or counts them.
 type batchHandler func(context.Context, []records.Record) error
 
 // connect connects r and makes it the destination of the import. After a success, the caller must close r.
@@ -276,8 +276,8 @@ func (im *importer) reportRefusal(r *records.Refusal) {
 
 // refusalByNode describes a record that a node has rejected.
 func refusalByNode(r records.Record, err error) *records.Refusal {
-	// Refused keys from Redis (Line is 0) are reported in one summary per reason. Use the reasons of kvctl's own
-	// size check, so that it does not matter whether kvctl or a node refused a key.
+	// An import from Redis (where Line is 0) summarizes refused keys by error text. Convert the node's size errors
+	// to kvctl's own, so that the same problem is not listed under two texts.
 	switch {
 	case r.Line == 0 && errors.Is(err, kvstore.ErrKeyTooLarge):
 		err = records.ErrKeyTooLarge
@@ -433,7 +433,8 @@ const duplicateCheckBatchSize = 64
 
 // An importWrite holds the write options and the result for one record.
 type importWrite struct {
-	// replaces, if not nil, makes the write replace stored values.
+	// replaces names the stored siblings that the write supersedes, or is nil. It is set only if the cluster keeps
+	// siblings.
 	replaces kvstore.PutOption
 	// repeated is set if a later record in the batch makes this record redundant. That record has the same key, and
 	// either has the same value or replaces all values of the key.
@@ -441,9 +442,9 @@ type importWrite struct {
 	err      error
 }
 
-// planDuplicateReplacement reads the batch's keys and fills in writes, so that each record replaces any stored value
-// that equals its own. In a cluster that keeps siblings, a retry or a second import would otherwise create
-// identical siblings. A record with Overwrites set replaces all values of its key.
+// planDuplicateReplacement keeps a retry or a second import from creating identical siblings. It reads the batch's
+// keys. If the value of batch[i] is already stored, it sets writes[i] to replace that copy. A record with
+// Overwrites set replaces all values of its key.
 func (im *importer) planDuplicateReplacement(ctx context.Context, batch []records.Record, writes []importWrite) {
 	later := map[[2]string]bool{}
 	overwritten := map[string]bool{}
@@ -471,8 +472,8 @@ func (im *importer) planDuplicateReplacement(ctx context.Context, batch []record
 	}
 }
 
-// replaceDuplicateOption returns a put option that replaces the item's value or sibling equal to value, or nil if
-// none is equal.
+// replaceDuplicateOption looks for the given value in the item and its siblings. It returns a put option that
+// replaces the stored copy, or nil if there is none.
 func replaceDuplicateOption(it kvstore.Item, value string) kvstore.PutOption {
 	values := it.Siblings()
 	if values == nil && it.Found() {

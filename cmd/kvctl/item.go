@@ -13,7 +13,8 @@ import (
 // An itemJSON is an item as printed by -o json. It extends the HTTP gateway's format, and 'kvctl import' can read
 // it.
 type itemJSON struct {
-	// Group and Key override the fields of the embedded Item, because import needs the key even if it is empty.
+	// Group and Key override the fields of the embedded Item, which would omit an empty key from the JSON. 'kvctl
+	// import' needs the key to be present.
 	Group any `json:"group,omitempty"`
 	Key   any `json:"key"`
 	itemjson.Item[jsonText]

@@ -98,8 +98,8 @@ func runWatchdog() int {
 		// Reject PIDs below 2, which would make kill(2) signal the wrong group or all processes.
 		return 1
 	}
-	// Allow kvctl to be silent for 5/12 of the TTL. The lock counts as lost 2/3 of the TTL after a renewal, and the
-	// last renewal may have been 1/4 of the TTL before kvctl froze.
+	// Stop the job by the time the lock counts as lost, which is 2/3 of the TTL after its last renewal. That
+	// renewal may have been 1/4 of the TTL before kvctl froze, which leaves 2/3 - 1/4 = 5/12 of the TTL.
 	waitForMissedHeartbeat(os.Stdin, p.TTL/12*5)
 	fmt.Print(watchdogFiredMessage)
 	p.stop()

@@ -193,8 +193,8 @@ func leaveCommand(out *output) *cobra.Command {
 		r.warnAboutRisks(ctx, out, change)
 		leave := func(ctx context.Context) error {
 			if *keep && r.Ring() != nil && r.Ring().Index(args[0]) >= 0 {
-				// Use Change, because Leave does not support --keep-replicas. A node outside the ring may have left
-				// already, and goes to Leave below, which handles that case.
+				// Call Change, because Leave does not support --keep-replicas. Do so only for a node in the ring:
+				// any other node may have left already, which Leave handles.
 				return waitForChange(node.Change(ctx, change))
 			}
 			return node.Leave(ctx)

@@ -17,7 +17,7 @@ import (
 // groupMarker is the first byte of every key that belongs to a group.
 const groupMarker = "\xff"
 
-// minGroupSearchTime is the lower bound on the time limit of searchOmittedGroups.
+// minGroupSearchTime is the shortest timeout for checking whether --prefix also matches the name of a key group.
 const minGroupSearchTime = time.Second
 
 // A selection holds the flags that choose the keys of scan, export, undo and del.
@@ -25,7 +25,8 @@ type selection struct {
 	// prefix is the start of the keys or, with --group, of the names in that group.
 	prefix             string
 	group, groupPrefix *groupFlag
-	// searchAllGroups makes searchOmittedGroups run without a time limit.
+	// searchAllGroups removes the timeout from the check of whether the prefix also matches the name of a key
+	// group.
 	searchAllGroups bool
 }
 
@@ -60,9 +61,9 @@ func (s *selection) String() string {
 	return fmt.Sprintf("of group %q that begin with %q", s.group.Group, s.prefix)
 }
 
-// scan iterates over the selected keys in kv, which is either the cluster r or an archive. The after parameter is
-// the cursor at which to resume. scan retries transient failures, and prints a note if a grant or a prefix leaves
-// out keys that the user may expect.
+// scan iterates over the selected keys in kv, which is a cluster or an archive. It resumes at the cursor given as
+// after, and retries transient failures. It warns if keys may be left out because the client may not read them, or
+// because they are in groups.
 func (s *selection) scan(
 	ctx context.Context, r *remote, kv kvstore.KV, out *output, level kvstore.Consistency, after string,
 	opts ...kvstore.ScanOption,
@@ -97,12 +98,15 @@ func (s *selection) scan(
 	}
 }
 
-// checkGrant warns if the client's grant may hide selected keys. It returns the key prefix to use for a scan of all
-// groups, which is normally groupMarker. A grant that is limited to certain prefixes never includes groupMarker, so
-// the result is "" if the grant is limited or could not be fetched.
+// checkGrant warns if the client's grant may hide selected keys.
+//
+// It also returns the key prefix with which this client can scan all key groups. That is groupMarker if the client
+// may read every key. A client with a limited grant may not scan that prefix, so the result is "" if the grant is
+// limited or unknown.
 func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (allGroups string, err error) {
 	if r.Client == nil || s.group.given {
-		// An archive has no grants, and the scan of one group is either complete or rejected.
+		// No keys can be hidden: grants do not apply to an archive, and they allow either all of a group or none of
+		// it.
 		return groupMarker, nil
 	}
 	status, err := r.Status(ctx)
@@ -127,10 +131,9 @@ func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (all
 	return "", nil
 }
 
-// searchOmittedGroups runs after a prefix scan, which skips keys in groups, and prints a note if the name of a
-// group begins with s.prefix. Groups have no index, so the search is a second scan with opts. It stops at the first
-// match. Its default time limit is a tenth of the prefix scan's duration (scanTime), but at least
-// minGroupSearchTime.
+// searchOmittedGroups warns if s.prefix matches the name of a key group, because a prefix scan skips the keys in
+// groups. Groups have no index, so this takes a second scan, which stops at the first match. Its timeout, if any,
+// grows with scanTime, the duration of the first scan.
 func (s *selection) searchOmittedGroups(
 	ctx context.Context, kv kvstore.KV, out *output, scanTime time.Duration, opts ...kvstore.ScanOption,
 ) {

@@ -38,8 +38,8 @@ func runAtomicGroup(rs []*request) error {
 	}
 	done, err := first.tryUpdateAtomically(first.key, edit)
 	if !done {
-		// The update could not use Paxos, typically because the server's consistency level for writes is too low.
-		// These commands must be atomic, so run them at consistency level Strong.
+		// The update did not run, typically because the configured consistency level for writes is too low for
+		// Paxos. These commands must be atomic, so override the level with Strong.
 		return first.updateAtomically(first.key, kvstore.Strong, edit)
 	}
 	return err
@@ -61,9 +61,9 @@ func runAtomic(r *request) error {
 	return r.err
 }
 
-// editOrUndo runs the command on the pending value, and rolls the value back if the command fails. It reserves
-// memory for the reply before the update commits, because a committed command cannot be run again when memory
-// becomes available.
+// editOrUndo runs the command on the pending value, and rolls the value back if the command fails. The command also
+// fails if there is no memory for its reply. That must be checked before the update commits, because a committed
+// command cannot be retried.
 func (r *request) editOrUndo(ctx context.Context, pending *pendingValue) {
 	before := *pending
 	own := r.ctx
@@ -131,9 +131,9 @@ func (r *request) runNested(args [][]byte) (*request, error) {
 	case denial != nil: // The grants have changed since the command was queued.
 		return nil, denial
 	case inner.cmd.hasFlag(flagScript):
-		// As in Redis, a transaction continues after a script that is unknown, is malformed or raises an error. A
-		// script that the server stops aborts the transaction, because the other commands alone would do only part
-		// of what the client intended.
+		// This is a script inside a transaction. If the script is unknown, is malformed or raises an error, the
+		// transaction continues, as in Redis. If the server stops the script, the transaction aborts, so that it is
+		// not applied in part.
 		inner.err = inner.findScript()
 		if inner.err == nil {
 			return inner, runScript(inner)

@@ -190,8 +190,8 @@ func init() {
 		}
 		commandsByName[c.name] = c
 	}
-	// Register the unsupported commands too. Cluster clients send only what COMMAND lists, so their users would
-	// otherwise never see the explanation.
+	// Register the unsupported commands too, so that users get an error that says why a command is unsupported.
+	// Cluster clients do not send a command unless COMMAND lists it.
 	for _, f := range unsupportedCommands {
 		for name := range strings.FieldsSeq(f.names) {
 			c := &command{

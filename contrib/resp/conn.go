@@ -29,8 +29,8 @@ const (
 	maxBacklogBytes = 32 << 20
 )
 
-// A conn is a client connection. The serve goroutine owns its fields, except that readAhead uses backlog and share
-// while serve is blocked in a write.
+// A conn is a client connection. Its fields belong to the goroutine that runs conn.serve. While that goroutine is
+// blocked in a write, conn.readAhead may use conn.backlog and conn.share.
 type conn struct {
 	server *Server
 	id     int64
@@ -203,9 +203,10 @@ func (c *conn) readInput() bool {
 	if c.socket.SetReadDeadline(deadline) != nil && c.backlog.Len() == 0 {
 		return false
 	}
-	// Server.Close interrupts reads by setting a deadline, which the call above may have overwritten. Check for a
-	// shutdown only now, so that none is missed. Return true so that finishPipeline can end the connection cleanly.
+	// Server.Close interrupts reads by setting a deadline. The call above may have overwritten that deadline, so
+	// check for a shutdown after it.
 	if c.server.closing.Load() && c.endingSince.IsZero() {
+		// Skip the read, and let finishPipeline end the connection cleanly.
 		return true
 	}
 	buf := c.in.buf
@@ -227,8 +228,8 @@ func (c *conn) pollInput(wait time.Duration) error {
 	return c.readIntoBacklog()
 }
 
-// reserveBacklog reserves memory for another read into the backlog and reports whether it succeeded. The first read
-// needs no reservation, so the server can always find out whether the client has sent more.
+// reserveBacklog reserves memory for reading more input ahead, and reports whether it succeeded. It always succeeds
+// if the read-ahead buffer is empty, so that the server can find out whether the client has sent more.
 func (c *conn) reserveBacklog() bool {
 	if c.backlog.Len() == 0 || c.backlog.Available() >= inputBytes {
 		return true
@@ -300,8 +301,8 @@ func (c *conn) readAhead() {
 	c.readAheadSignal <- struct{}{}
 	for c.isAuthenticated() && !c.writeDone.Load() && !c.isBacklogFull() {
 		reserved := c.reserveBacklog()
-		// If the reservation failed, the server stops reading, which may itself block the client. Count the
-		// connection as waiting for its client, and thus as evictable, only while the server keeps reading.
+		// When memory is short, the server closes connections whose clients keep it waiting. Exempt this connection
+		// while there is no memory to read its input, because the server may then be what blocks the client.
 		c.server.budget.setWaitingForClient(&c.share, reserved)
 		if !reserved {
 			time.Sleep(budgetPollInterval)

@@ -23,8 +23,9 @@ type hashEdits struct {
 type fieldEdit struct {
 	// text is the new value, or nil if the field is deleted.
 	text []byte
-	// dropsCounter is set if any edit in this update deleted the field or set it to a non-integer. The field's
-	// stored counter is then discarded along with its request IDs, even if a later edit sets an integer again.
+	// dropsCounter is set if any edit in this update deleted the field or set it to a non-integer. If the field is
+	// stored as a CRDT counter, that counter is then discarded, even if a later edit sets an integer again. So are
+	// the request IDs with which the counter detects repeated increments.
 	dropsCounter bool
 }
 

@@ -116,7 +116,7 @@ func (v *value) fieldToIncrement(name string) ([]byte, error) {
 	}
 	text, err := v.field(name)
 	if err != nil {
-		// The field is a counter that has overflowed when concurrent increments, made without Paxos, were merged.
+		// The field's counter has overflowed. This can happen when concurrent increments are made without Paxos.
 		return nil, errOverflow
 	}
 	return zeroIfMissing(text), nil

@@ -50,8 +50,8 @@ type inputBuffer struct {
 	buf []byte
 	// start is the offset of the next command in buf.
 	start int
-	// checked is the number of bytes of the next command whose lengths have been validated. They may not all have
-	// arrived yet.
+	// checked is the offset, within the next command, at which validation resumes. It lies beyond the received
+	// input while an argument is still arriving.
 	checked int
 	// remainingArgs counts the arguments of the next command that have not been validated yet.
 	remainingArgs int

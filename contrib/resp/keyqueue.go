@@ -15,8 +15,8 @@ import (
 // so a hot key costs one sync per group of clients instead of one per command. A connection has at most one waiter
 // per key, so waiters may run in any order.
 type keyQueues struct {
-	// shareCall returns the context for a write that several commands share. Through that context, each command is
-	// recorded separately in the node's metrics and reports.
+	// shareCall returns the context for a write that combines several commands. The context's RecordCommand method
+	// adds each of those commands to the node's metrics and reports.
 	shareCall func(context.Context) bridge.SharedCall
 
 	mu struct {
@@ -29,10 +29,11 @@ type keyQueues struct {
 // A keyWaiter holds a connection's next requests for one key, all with the same command.
 type keyWaiter struct {
 	requests []*request
-	// ctx is the requests' original context.
+	// ctx carries this waiter's own deadline. The requests' contexts are replaced when they join a combined write.
 	ctx context.Context
-	// lead wakes the waiter. It either delivers a group of waiters whose requests this waiter must execute, or is
-	// closed because the requests are done. It has capacity 1, and is nil if the key was free.
+	// lead ends the wait. Receiving a list of waiters tells this goroutine to execute all their requests. A closed
+	// channel means that another goroutine has executed this waiter's requests. lead has capacity 1, and is nil if
+	// the key was free.
 	lead    chan []*keyWaiter
 	arrived time.Time
 }
@@ -50,8 +51,8 @@ func (q *keyQueues) runInTurn(rs []*request) {
 	if group == nil {
 		return
 	}
-	// Use the group's earliest deadline for the shared write. With a later deadline, a command could take effect
-	// after its client has timed out and resent it.
+	// Run the combined commands under this waiter's deadline, which is the earliest among them. With a later
+	// deadline, a command could take effect after its client has timed out and resent it.
 	began := time.Now()
 	q.runGroup(waiter.ctx, group)
 	for _, g := range group[1:] {
@@ -82,7 +83,8 @@ func (q *keyQueues) runGroup(ctx context.Context, group []*keyWaiter) {
 	}
 }
 
-// recordCommands records the request or, for EXEC, each command of the transaction that uses the key.
+// recordCommands adds the request to the node's metrics and reports. For EXEC, it instead adds each command of the
+// transaction that uses the key.
 func (r *request) recordCommands(shared bridge.SharedCall, queued time.Duration) {
 	if r.cmd.name != "exec" {
 		shared.RecordCommand(r.key, r.cmd.hasFlag(flagWrites), queued, r.err)
@@ -105,7 +107,7 @@ func (q *keyQueues) waitForTurn(key string, waiter *keyWaiter) []*keyWaiter {
 	}
 	withdrawn := q.removeWaiter(key, waiter)
 	if !withdrawn {
-		// The waiter has already been assigned to a group.
+		// It is too late to leave the queue, because the requests have already been chosen for a write.
 		return <-waiter.lead
 	}
 	// The deadline has passed, so the node rejects the requests immediately.
@@ -143,12 +145,11 @@ func (q *keyQueues) enqueueIfBusy(key string, waiter *keyWaiter) bool {
 	return busy
 }
 
-// nextGroup dequeues the waiters that share the key's next write. It picks the waiter with the earliest deadline,
-// and adds those that can share its write and have at most twice that waiter's remaining time.
+// nextGroup dequeues the waiters that share the key's next write. The most urgent waiter sets the write's deadline.
+// Compatible waiters join it, unless that would cost them more than half of their remaining time.
 //
-// A waiter is skipped if its remaining time is below both twice lastWriteTime and half the longest remaining time
-// in the queue. Otherwise, after a stall, each write would start too late to finish, and would use up the time of
-// the waiters behind it.
+// Waiters that are about to time out stay in the queue. Otherwise, after a stall, each write would start too late
+// to finish, and would use up the time of the waiters behind it.
 func (q *keyQueues) nextGroup(key string, lastWriteTime time.Duration) (group []*keyWaiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -160,6 +161,7 @@ func (q *keyQueues) nextGroup(key string, lastWriteTime time.Duration) (group []
 	slices.SortStableFunc(waiting, func(a, b *keyWaiter) int { return a.deadline().Compare(b.deadline()) })
 	now := time.Now()
 	left := func(w *keyWaiter) time.Duration { return max(w.deadline().Sub(now), 0) }
+	// Require enough time for two writes, but cap the requirement so that at least one waiter meets it.
 	minTimeLeft := min(2*lastWriteTime, left(waiting[len(waiting)-1])/2)
 	first := waiting[slices.IndexFunc(waiting, func(w *keyWaiter) bool { return left(w) >= minTimeLeft })]
 	suits := func(w *keyWaiter) bool {

@@ -50,8 +50,8 @@ type request struct {
 	ctx context.Context
 	// claim accounts for the memory of the values that the command has read. It may be nil.
 	claim *bridge.Claim
-	// reservedBytes is the memory reserved for the reply. neededBytes is the amount to wait for after a reservation
-	// has failed.
+	// reservedBytes is the memory reserved for the reply. If the command fails for lack of memory, neededBytes is
+	// how much it must reserve before it runs again.
 	reservedBytes, neededBytes int
 	// clientCheckedAt is when the client was last known to be connected.
 	clientCheckedAt time.Time

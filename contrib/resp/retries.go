@@ -47,8 +47,9 @@ func (r *request) beginCommand() error {
 		r.ctx = r.conn.server.ctx
 		return nil
 	}
-	// Set the deadline before checking whether the process was frozen. A freeze after the check then makes the
-	// command time out instead of writing late.
+	// If the process is suspended, the client may give up on a write, which must then not run. bridge.Late detects
+	// an earlier suspension. Set the deadline first, so that a suspension after that check makes the command time
+	// out.
 	r.ctx = r.server.commandContext()
 	switch {
 	case r.cmd.hasFlag(flagWrites) && bridge.Late(r.socket):
@@ -80,7 +81,9 @@ type retryReplies struct {
 	hasWrite bool
 }
 
-// trackRetryReplies updates c.retryReplies before r's reply is appended to the output. failure is empty if r succeeded.
+// trackRetryReplies remembers r's reply if it is a TRYAGAIN. If r instead makes it unsafe to retry earlier
+// commands, their TRYAGAIN replies become REJECTED. Call it before appending r's reply to the output. failure is
+// empty if r succeeded.
 func (c *conn) trackRetryReplies(r *request, failure replyError) {
 	switch {
 	case r.cmd == nil || (!r.cmd.takesKeys() && failure == ""):
@@ -100,8 +103,8 @@ func (c *conn) downgradeRetryReplies() {
 	c.retryReplies = retryReplies{}
 }
 
-// finishPipeline sends the replies once all complete commands in the input have been answered. A connection that
-// must close does so here, between two pipelines.
+// finishPipeline sends the buffered replies after all complete commands in the input have run. If the connection is
+// due to close, finishPipeline ends it, provided that the client has stopped sending or closeWait has passed.
 func (c *conn) finishPipeline() {
 	c.timedOut.Store(false)
 	if c.endingSince.IsZero() && (c.server.closing.Load() || bridge.Late(c.socket)) {
@@ -113,8 +116,8 @@ func (c *conn) finishPipeline() {
 	}
 	follows := c.in.hasPartialCommand() || c.backlog.Len() > 0 || c.pollInput(pipelineGapWait) == nil
 	if !follows {
-		// No more commands follow in this pipeline, so the client can safely retry those answered with TRYAGAIN.
-		// Stop tracking these replies, or flush would change them to REJECTED.
+		// The pipeline has ended, so a retry after TRYAGAIN cannot repeat or reorder a later command. Stop tracking
+		// the TRYAGAIN replies, or flush would change them to REJECTED.
 		c.retryReplies = retryReplies{}
 	}
 	c.flush()

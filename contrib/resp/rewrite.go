@@ -105,10 +105,10 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 	return errContended
 }
 
-// wasOverwritten reports whether a plain put or delete happened between two reads of a key. Such a write raises the
-// version's floor, the write ID below which all writes are superseded. Tombstone GC also raises the floor, but is
-// not reported as an overwrite.
+// wasOverwritten reports whether a plain put or delete happened between two reads of a key.
 func wasOverwritten(before, after kvstore.Item) bool {
+	// A plain write raises the version's floor, below which all writes are superseded. Tombstone GC raises the
+	// floor too, but to a special dot, which is excluded here.
 	floor := after.Version.Clock().Past.Floor
 	return before.Version.Clock().Max().Less(floor) && floor != bridge.HorizonDot(floor.Stamp)
 }
@@ -127,17 +127,18 @@ func (r *request) undoIfOverwritten(lastRead, wrote kvstore.Item) error {
 	return r.server.db.Delete(r.ctx, wrote.Key, r.server.opts.Write, kvstore.Replaces(wrote.Version))
 }
 
-// deleteAbandonedSibling deletes the sibling (concurrent value) that an aborted Update left behind, because readers
-// might see it instead of the key's string. The abandoned sibling is included in lastRead's version, but missing
-// from lastRead's siblings.
+// deleteAbandonedSibling cleans up after an aborted Update that may have written. Its value can remain as a
+// sibling, which readers might see instead of the key's string. lastRead is the item last passed to Update's
+// callback.
 func (r *request) deleteAbandonedSibling(lastRead kvstore.Item) error {
 	if crdt.Encoded(valueOf(lastRead).Value) {
-		// CRDT siblings merge, and the abandoned sibling may contain changes that the others lack.
+		// Delete nothing from a CRDT. Its siblings are merged, and each may contain changes that the others lack.
 		return nil
 	}
 	now, err := r.server.node.ReadBase(r.ctx, lastRead.Key, r.server.opts.Write)
 	for _, sibling := range now.Siblings() {
 		same := func(it kvstore.Item) bool { return it.Version.Equal(sibling.Version) }
+		// The value that Update wrote is the one that lastRead's version covers, but that lastRead does not list.
 		if lastRead.Version.After(sibling.Version) && lastRead.Siblings() != nil && !slices.ContainsFunc(lastRead.Siblings(), same) {
 			return r.server.db.Delete(r.ctx, lastRead.Key, r.server.opts.Write, kvstore.Replaces(sibling.Version))
 		}
@@ -166,12 +167,12 @@ func (r *request) mutateCRDT(key string, m crdt.Mutation, convert func(value) (c
 		return made, err
 	}
 	if r.server.db.KeepsSiblings() {
-		// Check for an empty string here. With KeepSiblings, SET makes a causal write, and the node would treat its
-		// empty value as a missing key instead of as the wrong type.
+		// Mutate would treat an empty string as a missing key when KeepSiblings is on, because SET then makes
+		// causal writes. Check for an empty string here, so that the command rejects it.
 		r.releaseValueMemory()
 		v, err := r.loadForWrite(key)
 		if err == nil && v.Found() && len(v.Value) == 0 {
-			// Fail with the same error as for an empty string stored by a plain put.
+			// Let convert produce the command's usual error for a key that holds an empty string.
 			_, err = convert(value{Item: kvstore.NewItem(key, nil)})
 		}
 		if err != nil {

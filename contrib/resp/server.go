@@ -51,7 +51,8 @@ type Server struct {
 	interpreters chan struct{}
 	// timeout is the time limit for one command.
 	timeout time.Duration
-	// deadline is the most recent deadline that commands share, or nil.
+	// deadline caches the latest command context, or is nil. Commands that start at almost the same time reuse it,
+	// so that they do not each need a timer.
 	deadline atomic.Pointer[sharedDeadline]
 
 	// ctx is the parent context of all calls to the node.

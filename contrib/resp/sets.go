@@ -71,9 +71,10 @@ type setChange struct {
 	counts []int
 }
 
-// buildMutation counts the elements that each request changes, given the set's membership test. It returns the
-// combined mutation and whether it needs to be written. Existing elements are added again, so that they survive a
-// concurrent removal.
+// buildMutation combines the requests into one mutation, and reports whether it needs to be written. It also stores
+// each request's reply in c.counts. The contains function tests whether an element is in the current set.
+//
+// SADD adds an element even if it exists, so that the element survives a concurrent removal.
 func (c *setChange) buildMutation(contains func(string) bool) (m crdt.Mutation, needed bool) {
 	var named []string
 	present := map[string]bool{}
@@ -125,16 +126,17 @@ func (c *setChange) tryApplyAtomically() (done bool, err error) {
 	return err != bridge.ErrNoBallot, err
 }
 
-// planWithoutDecoding counts the changed elements, and returns the change for the node to apply to the encoded set.
-// It handles only the common case, and returns nil if the change might create the set, empty it or fail.
+// planWithoutDecoding is the fast path of SADD and SREM. It fills in c.counts, and returns a change that the node
+// can apply without decoding the set. It returns nil in uncommon cases, such as when the requests might create the
+// set, empty it or fail.
 func (c *setChange) planWithoutDecoding(it kvstore.Item) (change *bridge.SetChange, needed bool) {
 	set, ok := encodedSetOf(it)
 	if !ok || set.Context().Max().Stamp > lastUsableStamp {
 		return nil, false
 	}
 	m, needed := c.buildMutation(set.Contains)
-	// Compute an upper bound on the set's new encoded size. Its header may gain one entry per writer of the key,
-	// plus two: one for the floor of the version vector and one for this write.
+	// Compute an upper bound on the set's new encoded size. Besides the new elements, the set may have to store the
+	// key's whole version (the vector's entries and its floor) and the ID of this write.
 	maxBytes := len(it.Value) + entryBytes*(len(it.Version.Clock().Past.V)+2)
 	for _, e := range m.Add {
 		maxBytes += len(e) + entryBytes
@@ -173,7 +175,8 @@ func (c *setChange) readAndMutate() error {
 	before, err := r.loadForWrite(r.key)
 	_, typeErr := asSet(before)
 	if err == nil && c.add && !before.exists() && (!before.Expires.IsZero() || before.state.Kind() == crdt.MapKind) {
-		// Clients see the key as new, so it must not inherit an empty value's expiry or type.
+		// The key holds an empty set or hash, which clients see as missing. Delete it first, so that the new set
+		// does not inherit its expiry or type.
 		err = r.deleteEmptyValue(before)
 	}
 	if err = cmp.Or(err, typeErr); err != nil {

@@ -31,13 +31,13 @@ func valueOf(it kvstore.Item) value {
 		// A malformed encoding is treated as a string.
 		v.state, _ = crdt.Decode(it.Value)
 	}
-	// If a SET raced with a CRDT mutation or an EXPIRE, show the SET's value, as if the SET had come last.
-	// Otherwise an acknowledged SET would be lost. If the key holds a CRDT, the SET's value is the string sibling
-	// that is missing from the CRDT's causal history. If all siblings are strings, it is the sibling written by a
-	// plain put.
+	// If a SET raced with a CRDT mutation or an EXPIRE, the key has several siblings. Show the SET's value, as if
+	// the SET had come last. Otherwise an acknowledged SET would be lost.
 	for _, s := range it.Siblings() {
 		dot := s.Version.Clock().Max()
 		plain := dot == it.Version.Clock().Past.Floor
+		// Next to a CRDT, the SET's value is the string that the CRDT has not seen. Among strings, it is the one
+		// written by a plain put.
 		if !crdt.Encoded(s.Value) && !v.state.Context().Contains(dot) && (plain || (v.state.Kind() != 0 && len(s.Value) > 0)) {
 			return value{Item: s, keyVersion: it.Version}
 		}
@@ -121,9 +121,11 @@ func (r *request) loadForWrite(key string) (value, error) {
 	return valueOf(it), err
 }
 
-// forEachValue reads keys in batches and passes every value to the callback, which must call reserveMultiKeyReply for
-// any data that it keeps. No other command of the connection may be running. typeByte is the first byte of the
-// reply.
+// forEachValue reads keys in batches and passes every value to the callback, which must call reserveMultiKeyReply
+// for any data that it keeps. No other command of the connection may be running.
+//
+// typeByte is the first byte of the command's reply. It may be sent early, to test whether the client is still
+// connected.
 func (r *request) forEachValue(keys []string, typeByte byte, each func(value) error) error {
 	if len(keys) == 0 {
 		return nil

@@ -94,7 +94,8 @@ func (b *Bucket) List(ctx context.Context, after string) (names []string, err er
 			return nil, b.handleError(object.Err)
 		}
 		if name := strings.TrimPrefix(object.Key, b.prefix); name > after {
-			// The comparison also skips the empty name of the folder object that web consoles create.
+			// Requiring name > after also skips the folder marker that web consoles create, whose name is empty
+			// here.
 			names = append(names, name)
 		}
 		if len(names) == maxNamesPerPage {

@@ -8,8 +8,8 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// Counter, Set and Map wrap the inner store's handles, because the inner store need not be a Mutator and may
-// rewrite the key.
+// Counter, Set and Map get a handle from the wrapped store and add tracing to it. They cannot build their own
+// handles, because the wrapped store may rewrite keys, or may not implement Mutator.
 
 func (s *tracedStore) Counter(key string) kvstore.Counter {
 	return bridge.Intercept(s.inner.Counter(key), s.wrapMutator)

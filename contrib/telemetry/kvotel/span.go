@@ -71,9 +71,9 @@ func isPlaceholder(p trace.TracerProvider) bool {
 	return t.Kind() == reflect.Pointer && t.Elem().PkgPath() == "go.opentelemetry.io/otel/internal/global"
 }
 
-// shouldSkipSpan reports whether a call should not be traced. The placeholder provider would allocate twice for a
-// span that is discarded, which is a large part of the cost of an in-memory read. A nil context is passed on for
-// the store to reject.
+// shouldSkipSpan reports whether a call should not be traced. Calls are not traced until a tracer provider is set,
+// because even a no-op span takes two allocations, a large part of the cost of an in-memory read. A call with a nil
+// context is also left untraced, for the store to reject.
 func (t *tracer) shouldSkipSpan(ctx context.Context) bool {
 	unset := t.placeholder != nil && otel.GetTracerProvider() == t.placeholder
 	return unset || ctx == nil

@@ -16,7 +16,8 @@ const maxLifetime = 20 * 365 * 24 * time.Hour
 // An expiryField is a field in which a file may state when a record expires.
 type expiryField struct {
 	name string
-	// unit is the unit of a lifetime in this field, or zero if the field can only hold a point in time.
+	// unit is the time unit of a TTL that is given as a bare number. It is zero if the field holds only absolute
+	// times.
 	unit time.Duration
 }
 
@@ -35,7 +36,8 @@ var expiryFields = []expiryField{
 
 var wordSeparators = strings.NewReplacer("_", "", "-", "")
 
-// expiryFieldNames maps each name in expiryFields, without its separators, to the name.
+// expiryFieldNames maps a name without separators, such as "expiresat", to its spelling in expiryFields,
+// "expires_at".
 var expiryFieldNames = func() map[string]string {
 	names := map[string]string{}
 	for _, field := range expiryFields {

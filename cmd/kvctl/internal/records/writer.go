@@ -131,7 +131,8 @@ func (w *Writer) Write(r Record) error {
 	if w.json == nil {
 		group, name, _ := kvstore.SplitKey(r.Key)
 		if !w.columns.Group || group == "" {
-			// An empty group cell means that the key has no group, so write the full key.
+			// Write the full key in the key column. This includes a key whose group is named "", because an empty
+			// group cell is read as no group.
 			group = ""
 			name = r.Key
 		}

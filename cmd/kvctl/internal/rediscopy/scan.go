@@ -20,7 +20,8 @@ const scanCount = 1000
 
 var (
 	globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, `]`, `\]`)
-	// keyspaceLine matches a database in the reply to INFO, with its number of keys and of hashes with expiring fields.
+	// keyspaceLine matches one line of INFO keyspace. It captures the database number, the number of keys, and the
+	// number of hashes with expiring fields, if there are any.
 	keyspaceLine = regexp.MustCompile(`(?m)^db(\d+):keys=(\d+)(?:.*subexpiry=([1-9]\d*))?`)
 )
 
@@ -38,7 +39,8 @@ type result struct {
 func (c *Client) Records(ctx context.Context, prefix string, limits Limits) iter.Seq2[records.Record, error] {
 	return func(yield func(records.Record, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
-		// chunks buffers one chunk, and is closed by the goroutine.
+		// The goroutine below sends batches of records on chunks, and closes it when the scan ends. The buffer lets
+		// it read ahead.
 		chunks := make(chan []result, 1)
 		go func() {
 			defer close(chunks)
@@ -115,7 +117,8 @@ func primaries(ctx context.Context, client redis.UniversalClient) (nodes []*redi
 
 // Omissions describes the data that Records does not see. It returns nothing if the server forbids INFO.
 func (c *Client) Omissions(ctx context.Context) (notes []string) {
-	nodes, _ := primaries(ctx, c.redis) // Records reports any error.
+	// Ignore the error, because Client.Records makes the same call and reports its failure.
+	nodes, _ := primaries(ctx, c.redis)
 	for _, node := range nodes {
 		for _, m := range keyspaceLine.FindAllStringSubmatch(node.Info(ctx, "keyspace").Val(), -1) {
 			if m[1] != strconv.Itoa(c.endpoint.Database) {

@@ -40,7 +40,8 @@ func (c *Client) Write(ctx context.Context, entries []Entry) (refused []*records
 	for i, e := range entries {
 		err := firstError(replies[i])
 		if err != nil && isCluster && !isKeyDenied(err) {
-			// The key's slot may have moved. The library's transaction follows redirections.
+			// The key's slot may have moved to another node. Retry with go-redis's TxPipeline, which follows
+			// redirections.
 			tx := cluster.TxPipeline()
 			enqueue(ctx, tx, e.commands())
 			_, err = tx.Exec(ctx)

@@ -102,7 +102,8 @@ type frame struct {
 	*interpreter
 	caller   *frame
 	function *function
-	// callSite is nil for metamethod calls and for calls made by a library function.
+	// callSite describes the Lua expression that made this call, for error messages. It is nil for metamethod calls
+	// and for calls made by a library function.
 	callSite *sourceRef
 	// tailCalls counts the functions in this frame that were replaced by a tail call.
 	tailCalls int

@@ -288,9 +288,11 @@ func (c *compiler) compileReturn() statement {
 	}
 }
 
-// compileAssignment compiles an assignment. The code evaluates the tables and keys on the left, then the values,
-// and assigns from right to left. A table or key in a local variable is read at the moment of assignment, unless
-// the same statement has already assigned to that variable.
+// compileAssignment compiles an assignment. The compiled code evaluates the tables and keys on the left, then the
+// values, and assigns from right to left.
+//
+// In a target t[k], a t or k that is a local variable is read again just before the store. The exception is a
+// variable that is itself a target further right: "t[i], i = x, y" uses the old i.
 func (c *compiler) compileAssignment(targets, list []expression) statement {
 	c.checkSyntax(len(targets) <= maxSyntaxLevels, "too many variables in assignment")
 	c.depth = max(c.depth, c.level+len(targets))
