@@ -113,12 +113,11 @@ func (r *duplicateNodeError) Error() string {
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 
-// stopServingIfDuplicate permanently takes this process out of service if another process with the same node ID
-// keeps it from becoming ready. If this process kept waiting, it would take the other's place as soon as the other
-// restarted.
+// stopServingIfDuplicate permanently takes this process out of service if it cannot become ready because it
+// duplicates a running node's ID. A duplicate that kept waiting would take over as soon as the original restarted.
 //
-// It acts only after members have rejected this process for twice the failure detection timeout. Had the other
-// process been dead, they would have noticed by then.
+// It acts only after members have rejected this process for twice the failure detection timeout. That is long
+// enough to be sure that the original is alive.
 func (m *membership) stopServingIfDuplicate() error {
 	r := m.recentDuplicateNodeError()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.failureDetectionTime() || m.cluster.Ready() {

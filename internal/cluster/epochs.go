@@ -59,8 +59,8 @@ func (m *membership) topologyAgentTime(now time.Time) time.Time {
 	return m.agentClock.Advance(now, &m.cluster.store.Keys.SyncTime)
 }
 
-// applyTopologyEffects performs the disk writes and sends that the topology agent has requested, in order. If the disk is
-// unwritable, the failed step and all later steps stay pending.
+// applyTopologyEffects saves state and sends messages on behalf of the topology agent, in the requested order. If
+// the disk is unwritable, the failed step and all later steps stay pending.
 func (m *membership) applyTopologyEffects(effects ...topology.Effects) error {
 	m.pending = append(m.pending, effects...)
 	for ; len(m.pending) > 0; m.pending = m.pending[1:] {
@@ -100,8 +100,8 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 		return err
 	}
 	if m.shouldLowerJoinFence {
-		// Unblock reads and writes. They were blocked to keep the cluster empty while a node joined, and the
-		// outcome of that join is now on disk.
+		// Requests are blocked while a node joins a cluster that has no data, because such a join copies nothing.
+		// The outcome of the join is now on disk, so unblock them.
 		m.shouldLowerJoinFence = false
 		m.cluster.store.JoinFence.UnblockRequests()
 	}

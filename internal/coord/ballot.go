@@ -199,8 +199,9 @@ func (c *Coordinator) releaseBallot(b *ballot) {
 	}
 }
 
-// runPaxosAccept sends the record of a promised Paxos ballot, and returns nil if a majority votes for it. Otherwise it
-// returns errPreempted or the cause of the failure, and f.Unknown says whether an owner may have the record.
+// runPaxosAccept asks the owners to accept set as the key's record. The prepare for b must have succeeded. It
+// returns nil if a majority accepts. Otherwise it returns errPreempted or the cause of the failure, and f.Unknown
+// says whether an owner may have stored the record.
 func (c *Coordinator) runPaxosAccept(ctx context.Context, b *ballot, set vclock.Set, f *QuorumFailure, deadline time.Time) error {
 	call := c.writes.Get(b.Token)
 	if call == nil {

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// An expiryConfirmation counts the owners that have confirmed the expiry of one key. Its masks have a bit for each
-// target.
+// An expiryConfirmation counts the owners that agree that one value's TTL has ended. Once a majority agrees, a node
+// with a slower clock cannot return the value again. In the bit masks, bit i stands for targets[i].
 type expiryConfirmation struct {
 	index              int // the key's index in the keys passed to ConfirmExpiries
 	targets            []cluster.Target
@@ -30,8 +30,9 @@ func (k *expiryConfirmation) recordAnswer(targetIndex int, status replica.Status
 	if answered {
 		k.answered |= 1 << targetIndex
 	}
-	// An owner that is still receiving the partition counts as confirming even if its copy differs. That is safe
-	// because any extension of the TTL must also reach a majority of the old owners, which would report it.
+	// An owner whose copy differs normally counts as refusing, because the TTL may have been extended. An owner
+	// that is still receiving the partition is exempt. That is safe because an extension must also reach a majority
+	// of the old owners, which would report it.
 	if status == replica.OK || (answered && k.targets[targetIndex].Incoming) {
 		k.confirmed |= 1 << targetIndex
 	} else {
@@ -39,7 +40,7 @@ func (k *expiryConfirmation) recordAnswer(targetIndex int, status replica.Status
 	}
 }
 
-// isPending reports whether further answers can still confirm the expiry.
+// isPending reports whether a majority has yet to agree that the value has expired, and still can.
 func (k expiryConfirmation) isPending() bool {
 	return !k.need.Met(k.confirmed) && k.need.Possible(k.refused, len(k.targets))
 }
@@ -89,15 +90,16 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 	return unconfirmed
 }
 
-// awaitExpiryConfirmations counts the owners' answers until all keys are decided or the deadline has passed.
+// awaitExpiryConfirmations collects the owners' answers on whether values have expired. It returns when each value
+// has a majority or can no longer get one, and at the deadline at the latest.
 func awaitExpiryConfirmations(ctx context.Context, confirmations []expiryConfirmation, answered <-chan *ownerBatch, deadline time.Time) {
 	began := run.Now()
 	lacksAnswers := func(k expiryConfirmation) bool { return k.isPending() && !k.need.Met(k.answered) }
 	for slices.ContainsFunc(confirmations, expiryConfirmation.isPending) {
 		if !slices.ContainsFunc(confirmations, lacksAnswers) {
-			// A majority has answered, but not all of them confirmed the expiry. Wait only briefly for the other
-			// owners, which may hang. The read has another way to make the expiry final: it can delete the value
-			// through Paxos.
+			// A majority has answered, but too few agree that the value has expired. Wait only briefly for the
+			// other owners, which may hang. The read can instead delete the value through Paxos, which also keeps
+			// it from reappearing.
 			deadline = run.Earlier(deadline, run.Now().Add(hedgePrepareAfter+run.Since(began)))
 		}
 		s, err := run.Wait(ctx, deadline, answered)

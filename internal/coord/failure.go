@@ -24,8 +24,9 @@ const (
 	OpScan   = "scan"
 )
 
-// A QuorumFailure describes a call and, once Kind is set, why it did not reach its consistency level. The root package
-// converts it to a kvstore.QuorumError, which documents the fields.
+// A QuorumFailure explains why a call did not reach its consistency level. It is filled in while the call runs, and
+// Kind is set only when the call fails. The root package converts it to a kvstore.QuorumError, which documents the
+// fields.
 type QuorumFailure struct {
 	Op, Key                   string
 	Level                     Level
@@ -189,7 +190,7 @@ func withOpName(op string, err error) error {
 	return err
 }
 
-// A ConflictError is the error of an Update that met values which it had not seen, or of a write whose condition did not
+// A ConflictError reports that an Update conflicted with a concurrent write, or that a write's condition did not
 // hold.
 type ConflictError struct {
 	Key     string

@@ -66,8 +66,9 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versione
 	return out, err
 }
 
-// tryCoordinatorsInTurn offers a call to the candidates in turn until one takes it. If none does it returns
-// errAllRefused, with their reasons in f, and the newest epoch that they named.
+// tryCoordinatorsInTurn asks one candidate after another to coordinate the call, until one accepts. If all refuse,
+// it returns errAllRefused and stores their errors in f.Replicas. It also returns the newest epoch in their
+// replies.
 //
 // A write cannot move to another coordinator while its outcome is unknown, or it could be applied twice. Candidates
 // that seem to hang are therefore tried last (rule: one-coordinator).
@@ -84,9 +85,9 @@ func (c *Coordinator) tryCoordinatorsInTurn(
 			continue
 		}
 		began := run.Now()
-		// A candidate that seemed to hang was moved to the end of the list for a second chance. If it still hangs,
-		// skip it, except for a causal write. Other calls are forwarded only because this node's clock is wrong, so
-		// they can fail fast and let the client try another node.
+		// Candidates from index n on seemed to hang, and are getting a second chance. A causal write tries them
+		// regardless. Any other call skips those that still hang: it is forwarded only because this node's clock is
+		// wrong, so it can fail fast and let the client try another node.
 		skip := i >= n && !w.Causal && c.cluster.ProbeTimesOut(ctx, t.Node)
 		switch {
 		case t.Down:

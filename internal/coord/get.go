@@ -43,7 +43,8 @@ func copyAsGetResult(rec replica.Record, gcHorizon uint64) GetResult {
 	return GetResult{Record: rec, horizon: gcHorizon}
 }
 
-// copySiblingsAsGetResult returns a copy of set as a read result. horizon is used only if set is empty.
+// copySiblingsAsGetResult returns a read result with a copy of the given siblings. If there are none, the result
+// means "not found", and carries the given tombstone GC horizon.
 func copySiblingsAsGetResult(set vclock.Set, horizon uint64) GetResult {
 	if len(set.Siblings) == 0 {
 		return GetResult{horizon: horizon}
@@ -255,7 +256,8 @@ func (r *readRetryState) askOwners(
 	return call.read(ctx, v, targets, need, digests, &r.failure, start, until)
 }
 
-// beginNextReadStep chooses the step that follows an attempt, and performs any read repair or wait that it needs.
+// beginNextReadStep examines the result of one read attempt, and decides whether to return it, read again, run
+// Paxos or fail. It also performs any read repair or wait that must come first.
 func (c *Coordinator) beginNextReadStep(
 	ctx context.Context, r *readRetryState, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult,
 ) (readStep, error) {
@@ -347,9 +349,9 @@ func (c *Coordinator) beginNextReadStep(
 // prepareRereadAfterNewerWrite prepares to read again after read repair found that an owner has a newer write. It fails if
 // the read's deadline has passed.
 //
-// A read asks only some owners, so it could keep missing the owner with the newer write. That owner has answered
-// the read repair. So after finding the same outdated record twice, the read asks only the owners that answered the
-// repair or returned the record.
+// A read asks only some owners, so it could miss the newer write every time. If it finds the same outdated record
+// twice, it therefore asks only the owners that returned the record or answered the repair. The owner with the
+// newer write is among them.
 func (r *readRetryState) prepareRereadAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers
@@ -365,9 +367,10 @@ func (r *readRetryState) prepareRereadAfterNewerWrite(ctx context.Context, targe
 	return QuorumFailureCause(ctx, replica.Pending)
 }
 
-// pauseBeforeReread waits before rereading a key on which a Paxos ballot is in progress. The first two rereads do not
-// wait, because an accept finishes quickly. stopTryingOtherOwners tells the next attempt that asking a different
-// quorum would not help.
+// pauseBeforeReread gives an unfinished Paxos ballot time to end before the key is read again. The first two
+// rereads are immediate, because a Paxos accept is quick.
+//
+// A read may also avoid the ballot by asking other owners. Set stopTryingOtherOwners if that would not help.
 func (r *readRetryState) pauseBeforeReread(ctx context.Context, stopTryingOtherOwners bool) error {
 	r.polls++
 	r.search = notSearched
@@ -381,8 +384,9 @@ func (r *readRetryState) pauseBeforeReread(ctx context.Context, stopTryingOtherO
 	return run.Pause(ctx, time.Millisecond<<(r.polls-3))
 }
 
-// summarizeReadAttempt extracts from the owners' answers the facts that determine the read's next step. If another
-// owner may have deleted the value that was found, it also records in r which owners hold that value.
+// summarizeReadAttempt condenses the owners' answers into a readSummary, from which the read chooses its next step.
+// If the value that was found may already have been deleted, it adds the owners that returned the value to
+// r.disputedHolders.
 func (c *Coordinator) summarizeReadAttempt(
 	r *readRetryState, targets []cluster.Target, need, holders replica.Need, out *readResult,
 ) (facts readSummary, err error) {
@@ -426,11 +430,11 @@ func (c *Coordinator) summarizeReadAttempt(
 // isRecordCommitted reports whether a majority holds the record that was read, and no unfinished Paxos ballot can
 // undo the record.
 //
-// The result is false after a very slow read, whose first answers may be out of date. An owner could have answered,
-// lost its copy, and returned to service without the record.
+// It returns false after a very slow read, because an owner that answered early may since have lost its data and
+// returned to service without the record.
 //
-// During a partition move, ballots at the new owners are ignored, because every ballot also needs a majority of the
-// old owners.
+// During a partition move, it considers only the unfinished ballots that the old owners report, because no ballot
+// can succeed without a majority of them.
 func (c *Coordinator) isRecordCommitted(targets []cluster.Target, holders replica.Need, read *readResult) bool {
 	before, _ := oldAndNewOwners(targets)
 	uncontested := read.holders &^ (read.contested & before)
@@ -454,8 +458,8 @@ func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level
 	return c.getLocal(ctx, key, nil)
 }
 
-// ViewForRead returns the cluster view for a read. It may wait briefly, because an empty cluster pauses all
-// requests while a node joins.
+// ViewForRead returns the cluster view for a read. It may wait briefly, because requests are paused while a node
+// joins a cluster that has no data yet.
 func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline time.Time) (*cluster.View, error) {
 	if c.CanReadWithoutMajority(level) {
 		return c.cluster.View(), nil
@@ -469,9 +473,8 @@ func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline tim
 	return c.cluster.ServingView()
 }
 
-// CanReadWithoutMajority reports whether this node may serve a read although it has not reached a majority of the
-// cluster since it started. That is allowed only at consistency levels that need a single copy. The result is false
-// on a node that is ready.
+// CanReadWithoutMajority reports whether this node has failed to reach a majority ever since it started, and may
+// nevertheless serve a read at the given consistency level. Only levels that need a single copy qualify.
 func (c *Coordinator) CanReadWithoutMajority(level Level) bool {
 	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.IsStrandedWithoutMajority()
 }
@@ -524,8 +527,9 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		if err != nil {
 			return GetResult{}, err
 		}
-		// A write that the session saw may have been deleted and purged, and is then missing from the record's
-		// history. So treat all writes up to the tombstone GC horizon as included.
+		// Check that the result is at least as new as every write that the session has seen. Writes up to the
+		// tombstone GC horizon always pass, because they may have been deleted and purged from the record's
+		// history.
 		purged := vclock.History{Floor: store.HorizonDot(got.horizon)}
 		if s.IsSatisfiedBy(key, vclock.Version{Past: set.History.Join(purged)}) {
 			session.MarkRecordSeen(ctx, key, got.Record)

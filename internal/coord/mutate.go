@@ -158,8 +158,9 @@ func holdsEmptyPlainValue(set vclock.Set, now time.Time) bool {
 	return set.IsPlain() && len(alive) == 1 && len(alive[0].Value) == 0
 }
 
-// buildMutationRecord applies w's change to a counter, set or map, and returns the attempt with its new record
-// filled in. The change is applied to this node's copy merged with the record that the caller read beforehand.
+// buildMutationRecord computes the record that results from w's change to a counter, set or map. It merges this
+// node's copy with w.priorRead, and then applies the change. It returns the step argument with the record filled
+// in.
 func (c *Coordinator) buildMutationRecord(
 	ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalAttempt, deadline time.Time,
 ) (causalAttempt, error) {
@@ -205,8 +206,9 @@ func (c *Coordinator) buildMutationRecord(
 }
 
 // valuesIncludeMutation reports whether a live value already contains the effect of an earlier attempt of a
-// mutation. That is possible even if the attempt was overwritten, because another mutation may have built on it
-// first. The error is errOutcomeUnknown if the value no longer tracks individual writes as old as the attempt.
+// mutation. Even an overwritten attempt can survive, in the result of another mutation that built on it.
+//
+// It returns errOutcomeUnknown if it cannot tell, because a value's history lists only newer writes individually.
 func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is not a CRDT has an empty context.
@@ -225,12 +227,11 @@ func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included
 // result, if not nil, identifies writers that will never write again, whose entries in a counter can be combined.
 type dotIssuer func(above uint64) (writeID vclock.Dot, isRetired func(vclock.Dot) bool, err error)
 
-// assignNewDotToMutation gives an already applied CRDT mutation a newer dot (write ID), so that merges do not drop it. It
-// handles this sequence:
+// assignNewDotToMutation retries a CRDT mutation by giving it a newer dot (write ID), without applying it again.
 //
-//  1. The mutation is stored locally, but another owner rejects it because it holds a newer put.
-//  2. A second mutation builds on the local result. Retrying the first would now apply it twice.
-//  3. A merge with a state that has seen the put would remove all items with dots older than the put.
+// Suppose that this node has stored the mutation, but another owner has rejected it because of a newer put. If a
+// second mutation has meanwhile built on the stored result, an ordinary retry would apply the first one twice. Nor
+// can the old dot stay, because merging with a state that has seen the put removes all items older than the put.
 func assignNewDotToMutation(w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.LiveValues(set, now)
 	state, err := siblings.MergeCRDTs(alive)
@@ -246,15 +247,12 @@ func assignNewDotToMutation(w *Write, set vclock.Set, now time.Time, newDot dotI
 		// attempt, so its old total is unreliable. Give up.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// Keep other mutations from wrongly reporting success:
+	// A concurrent put may have erased another of this node's mutations, M. The CRDT's version vector keeps only
+	// each writer's latest dot, so the new dot would make it seem that M had been applied too. Add the put to the
+	// CRDT's history, so that M reports an unknown outcome instead of success.
 	//
-	//  1. A concurrent put erases another mutation, M, from this node.
-	//  2. The new dot enters the CRDT's version vector, where it covers this node's earlier dots, including M's.
-	//  3. M's caller finds M's dot covered, and concludes that M took effect.
-	//
-	// Recording the put in the CRDT's context makes M's caller report an unknown outcome instead. This is
-	// unnecessary if the CRDT already has a write that this node made after the put, because no mutation is missing
-	// in that case.
+	// That is unnecessary if the CRDT already has a write that this node made after the put, because no mutation is
+	// missing in that case.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -277,8 +275,8 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 		return next, err
 	}
 	if next.Tombstone {
-		// If the key holds the tombstone of an emptied set or map, carry its record of removed items over to the
-		// new tombstone. A removal through Paxos need not do so, because it leaves the old tombstone in place.
+		// The tombstone of an emptied set or map remembers which items were removed. A write that replaces such a
+		// tombstone must keep that information. A removal through Paxos is exempt, because it does not replace it.
 		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsTombstoneOfEmptiedCollection)
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
@@ -378,9 +376,11 @@ func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vcl
 		return vclock.Sibling{}, fmt.Errorf("%w: key %s has a plain number; to make it a counter, add to it once at the level quorum",
 			errs.WrongType, group.Quote(w.Key))
 	}
-	// Create the counter by adding the stored number to an empty counter. The Redis server may convert the same
-	// value concurrently, so use the same idempotency key as it does, and the number counts only once. The addition
-	// needs its own dot, because the caller's mutation may have an idempotency key too.
+	// Create the counter by adding the stored number to an empty counter.
+	//
+	// kvstore's Redis server may be converting the same value. Both use the same idempotency key, so that the
+	// number counts only once. The addition gets a separate dot (write ID), because w's dot may be needed for w's
+	// own idempotency key.
 	start := crdt.Mutation{Kind: crdt.CounterKind, Delta: number, Request: "\x00" + strconv.FormatInt(number, 10)}
 	counter, err := crdt.State{}.Apply(start, paxos.WriteIDForBallot(dot.Stamp-1))
 	if err == nil {

@@ -37,7 +37,7 @@ type readCall struct {
 	excluded []uint64
 	// prepare, if not nil, turns the read into a Paxos prepare.
 	prepare  *paxos.Prepare
-	prepared paxos.Prepare // storage for *prepare, which avoids an allocation
+	prepared paxos.Prepare // the prepare field points here, to avoid an allocation
 	// self is this node's index among the targets of a Paxos prepare.
 	self int
 	// onLocalPrepareReply caches the method value recordLocalPrepareReply, to avoid an allocation for each prepare.
@@ -72,8 +72,8 @@ type readResult struct {
 	contested uint64 // a bit for each target whose answer an unfinished Paxos ballot may undo
 	promised  uint64 // the highest competing ballot reported by an owner that refused the prepare
 	agreed    bool   // all answers were the same
-	// possiblyPurged is set if one owner returned a value that another owner may have deleted, and whose tombstone
-	// it may have purged since.
+	// possiblyPurged is set if the value that was found may be a deleted one. Another owner lacks the value, and
+	// may already have purged its tombstone.
 	possiblyPurged bool
 	// gcAdvancedDuringRead is set if a "not found" result is unreliable because tombstone GC advanced between the
 	// owners' replies. The key may have been written, deleted and purged in the meantime.
@@ -89,9 +89,9 @@ type readResult struct {
 	// needsBallot is set if the record is not known to be committed, so that the read must finish with a round of
 	// Paxos.
 	needsBallot bool
-	// repairRefused is set if read repair failed on a full disk, and the read's consistency level is neither Quorum
-	// nor Strong. The read falls back to Paxos. Its prepare must ask all live owners, because the record may exist
-	// at only one of them.
+	// repairRefused makes the read's Paxos prepare ask all live owners. It is set when the read falls back to Paxos
+	// because read repair failed on a full disk, unless the consistency level is Quorum or Strong. A level such as
+	// All must find even a record that only one owner holds.
 	repairRefused bool
 	// repairResponders lists the UIDs of the owners that answered the read repair. It is set only if the repair
 	// failed because an owner had a newer write.
@@ -107,7 +107,8 @@ func (c *Coordinator) newReadCall(slot *run.PoolSlot[readCall]) *readCall {
 	return r
 }
 
-// read asks the targets, which it may reorder, until enough have answered. On failure it fills in f. It releases c.
+// read asks the targets for the key f.Key until enough have answered. It may reorder targets. If the read fails, it
+// stores the owners' errors in f. The readCall must not be used afterwards.
 func (c *readCall) read(
 	ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool,
 	f *QuorumFailure, start, deadline time.Time,
@@ -170,8 +171,8 @@ func (c *readCall) read(
 	if failedOrWasSlow(s.Verdict(), c.answers) {
 		c.recordLateOwnersLocked(f.Key)
 	}
-	// If a Paxos prepare succeeded only after extra owners were asked, mark the silent owners as slow. A competing
-	// ballot cannot explain their silence, because it would have delayed the extra owners too.
+	// If a Paxos prepare succeeded only after asking additional owners, mark the initial owners that have not
+	// answered as slow. They are not just waiting for a competing ballot, which would have delayed the others too.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
 		c.markSilentOwnersSlowLocked(run.Now())
 	}
@@ -216,9 +217,9 @@ func (c *readCall) read(
 	return out
 }
 
-// dropResurrectedValuesLocked removes overwritten values from merged, the merge of the owners' records. Paxos
-// copies a value under a new write ID when it re-proposes it. A concurrent causal write replaces only the original,
-// so the copy would come back as a sibling (rule: missed-seal).
+// dropResurrectedValuesLocked removes overwritten values that came back when the owners' records were merged. That
+// can happen because Paxos gives a value a new write ID when it proposes the value again. A concurrent causal write
+// overwrites only the old ID, so the value survives under the new one (rule: missed-seal).
 //
 // If a value is removed, out.holders is cleared, because no owner holds the resulting record.
 func (c *readCall) dropResurrectedValuesLocked(merged replica.Record, out *readResult) replica.Record {
@@ -366,9 +367,11 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 		ReadUncertainty: paxos.ReadUncertainty{Contested: p.Open}}, p.Epoch, err)
 }
 
-// recordAnswer counts the answer of the target, and drops the reference that its request held. If the target failed, it
-// asks another target. For a refused Paxos prepare, err is errs.Superseded, and the field held.Horizon is reused to
-// carry the higher ballot that the owner has promised.
+// recordAnswer records one target's reply or failure, and releases the request's reference to c. After a failure it
+// asks another target.
+//
+// If the target refused a Paxos prepare, err is errs.Superseded. held.Horizon then contains the higher ballot that
+// the target has promised, instead of a GC horizon.
 func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch uint64, err error) {
 	if err == nil {
 		err = c.coord.store.Clock.ObserveRecord(&held.Record)
@@ -376,8 +379,9 @@ func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch u
 		err = cmp.Or(c.coord.store.Clock.Observe(held.Horizon.Stamp), err)
 	}
 	c.mu.Lock()
-	// Mark the answer as contested if an unfinished Paxos ballot may still change the key. Remote owners report
-	// only the ballots that matter at the read's consistency level, so filter the local answer in the same way.
+	// Mark the answer as contested if an unfinished Paxos ballot may still change the key. Some consistency levels
+	// may ignore some ballots. A remote owner checks that before it replies, so only this node's own answer needs
+	// the check here.
 	if (held.Any() || held.MayHaveExpired) && (!c.targets[targetIndex].Local() || held.NeedsConfirmationForRead(&c.requestFlags)) {
 		c.contested |= 1 << targetIndex
 	}
@@ -394,7 +398,7 @@ func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch u
 	}
 	switch {
 	case !c.waiting:
-		// Ignore a late answer, because the coordinator may be using the merged value.
+		// The answer is too late. Storing it could change the result that the coordinator is already using.
 	case err == nil && !room.Take(c.caller, BytesNeededToRead(&held.Record)):
 		c.neededMemory = BytesNeededToRead(&held.Record)
 		c.wakeLocked()
@@ -458,8 +462,8 @@ func (c *readCall) timeOutOrHedgeIfDue(now time.Time) {
 	defer c.release()
 	hedge := now.After(c.hedgeAt) && c.asked < len(c.targets) && defences.SpareReads
 	if hedge && c.prepare == nil {
-		// Record the unanswered owners as slow. Paxos prepares are exempt, because they may be waiting for a
-		// competing ballot.
+		// Schedule the next hedged request, and mark the owners that have not answered as slow. This does not apply
+		// to a Paxos prepare, whose owners may be waiting for a competing ballot.
 		c.hedgeAt = now.Add(hedgeDelay(c.targets[:c.asked+1]))
 		c.coord.Counts.SpareReads.Add(1)
 		c.markSilentOwnersSlowLocked(now)
@@ -523,7 +527,7 @@ func (c *readCall) dropLargeValues() {
 	}
 }
 
-// release drops one reference.
+// release decrements c's reference count, and returns c to its pool when the count reaches zero.
 func (c *readCall) release() {
 	if c.refs.Add(-1) != 0 {
 		return

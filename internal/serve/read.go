@@ -63,8 +63,8 @@ func (c *clientCall) readAndTryReply() (replied bool) {
 	return tryReply(c.responder, &p)
 }
 
-// readAndReplyWithRetry executes the read and waits until the reply can be sent. It releases its read budget before
-// waiting, so that a slow client does not delay other clients.
+// readAndReplyWithRetry executes the read and sends the reply, retrying while the send queue is full. Before it
+// sends, it releases the memory reserved for the read, so that a slow client does not delay other clients.
 func (c *clientCall) readAndReplyWithRetry(ctx context.Context) {
 	p := errorReply(errBusy)
 	if c.tryReserveReadMemory() {

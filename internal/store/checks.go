@@ -29,13 +29,13 @@ type (
 		store *Store
 		writeID
 	}
-	// writeWasPaxosInputKey records that a write is the parent write of a Paxos write that became a replica's
-	// newest version.
+	// writeWasPaxosInputKey records that Paxos built on this write, and that the result became the newest version
+	// at a replica.
 	writeWasPaxosInputKey writeWasNewestKey
 	// writeArrivedSupersededKey records that a replica already had a newer version of the key when the write arrived.
 	writeArrivedSupersededKey writeWasNewestKey
-	// newestWriteMapKey is the map key under which the simulation records a replica's newest non-causal write to a
-	// token. A data loss or a new epoch may remove records, so each EpochAndLossCount gets its own entry.
+	// newestWriteMapKey is the map key for a replica's newest non-causal write to a token. The map key changes
+	// after each data loss or epoch change, because either may remove that write.
 	newestWriteMapKey struct {
 		store      *Store
 		generation EpochAndLossCount
@@ -79,7 +79,7 @@ func (s *Store) assertDotIsUnique(w *WriteBatch, rec *lsm.Record) {
 }
 
 // assertReplyMatchesHistory asserts that this replica's reply to a write agrees with the history of writes that the
-// simulation has recorded. It runs after rec was stored, when the memory of rec.Key may have been reused.
+// simulation has recorded. It must not read rec.Key, whose memory may have been reused since rec was stored.
 func (s *Store) assertReplyMatchesHistory(w *WriteBatch, rec *lsm.Record, accepted acceptedRecord, answer vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {

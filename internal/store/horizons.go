@@ -45,8 +45,8 @@ func (s *Store) EpochAndLossCount(epoch uint64) EpochAndLossCount {
 	return EpochAndLossCount{epoch, s.Damage.losses.Load()}
 }
 
-// CheckNoEpochChangeOrLoss returns an error if this node has lost data, or the membership epoch has changed, since began was
-// obtained.
+// CheckNoEpochChangeOrLoss returns an error if this node has lost data, or the membership epoch has changed, during
+// an operation. Its argument is the result of calling EpochAndLossCount when the operation started.
 func (s *Store) CheckNoEpochChangeOrLoss(began EpochAndLossCount) error {
 	switch {
 	case began.losses != s.Damage.losses.Load():
@@ -97,8 +97,8 @@ func (h *GCHorizons) AllHorizonsAsDots() []vclock.Dot {
 // AdvanceClosedTimestamp makes the partitions reject new writes at or below stamp. When it returns, all previously
 // accepted writes are durable, visible to snapshots and included in the checksums.
 //
-// It returns this node's current writer ID, which tells the caller that the node's older IDs can be pruned from
-// version vectors. It returns 0 instead if an older ID may have writes above stamp.
+// It returns the ID under which this node now appears in version vectors, so that the node's former IDs can be
+// pruned. It returns 0 if it is too early for that, because a former ID may have writes above stamp.
 func (h *GCHorizons) AdvanceClosedTimestamp(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
 	// Writes up to stamp are about to be rejected, so move the clock past it. Otherwise this node would reject its
@@ -121,9 +121,9 @@ func (h *GCHorizons) SyncToDisk(partitions ring.Set) error {
 	return h.saveLocked(partitions)
 }
 
-// AdvanceHorizon durably advances the partitions' tombstone GC horizon to stamp. It fails if the epoch has changed
-// or data was lost since began was obtained, or if an unfinished Paxos round may still overwrite a record below
-// stamp.
+// AdvanceHorizon durably advances the partitions' tombstone GC horizon to stamp. It fails if an unfinished Paxos
+// round may still overwrite a record below stamp. It also fails if the epoch has changed or data was lost during
+// the GC round (see CheckNoEpochChangeOrLoss).
 //
 // writerIDs lists the ID that each owner currently uses in version vectors. All other IDs can then be pruned. If
 // writerIDs is nil, no further IDs become prunable.
@@ -235,8 +235,8 @@ func (h *GCHorizons) purgeableUpTo(token uint64) vclock.Dot {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
 	// On an idle single-node cluster, let the wall clock decide what may be purged. The GC horizon advances only
-	// with writes, so values that expire after the last write would otherwise stay forever. A busy node keeps to
-	// the horizon, because a running call may still depend on a recent record.
+	// with writes, so values that expire after the last write would otherwise stay forever. A busy node ignores
+	// the wall clock, or it could purge a record that a running call still needs.
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}
@@ -424,9 +424,10 @@ func (h *GCHorizons) recordReplicasInSync(partitions ring.Set, horizon uint64) {
 // singleNodeGCState is the state of tombstone GC in a cluster of one node.
 type singleNodeGCState struct {
 	// stamp is the next tombstone GC horizon. It is sampled from the clock, and takes effect one request timeout
-	// later, when all writes up to it have finished. Store.changing guards stamp and its sampling time, at.
+	// later, when all writes up to it have finished. It is guarded by Store.changing.
 	stamp uint64
-	at    time.Time
+	// at is when stamp was sampled. It is guarded by Store.changing.
+	at time.Time
 	// idle is the GC horizon to use while the node receives no writes. It follows the wall clock, so that expired
 	// values are still purged.
 	idle atomic.Uint64
@@ -435,11 +436,12 @@ type singleNodeGCState struct {
 // AdvanceOnSingleNode advances the tombstone GC horizons of a single-node cluster. It sends no messages and writes
 // nothing, so it can free space even on a full volume.
 //
-// The new horizon is the last timestamp that the clock had issued one request timeout ago. All writes are local, so
-// those up to that timestamp have finished. This works even if the wall clock is set back.
+// It notes the clock's latest timestamp. A call at least one request timeout later makes that timestamp the
+// horizon. All writes are local, so those up to the timestamp have finished by then, even if the wall clock was set
+// back.
 //
-// The horizons need not be saved. No write stays in flight across a restart, so the next start can advance them
-// past all timestamps of this run.
+// The horizons need not be saved. A restart ends all writes, so the node can then simply advance the horizons past
+// all earlier timestamps.
 func (h *GCHorizons) AdvanceOnSingleNode() {
 	s := h.store
 	if !s.JoinFence.hasData.Load() || s.Loading.PendingPartitions() != nil || !defences.Rounds {

@@ -33,7 +33,7 @@ type expiredTTLDeadline struct {
 // the restart, the value could look live again by the local clock.
 type restartExpiryWindow struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
-	maxStamp                 uint64    // Values with a higher timestamp were written after the restart.
+	maxStamp                 uint64    // upper bound on the timestamps of writes made before this node restarted
 	keepUntil                time.Time // when the local clock will have passed maxDeadline, in monotonic time
 }
 
@@ -80,8 +80,9 @@ func (w *ExpiryWatermark) Raise(deadlineMillis int64, now time.Time) (accepted b
 	}
 }
 
-// recordRestart records that the node restarted the given duration ago, and so forgot which TTL deadlines had passed
-// on other members. maxStamp is an upper bound on the timestamps that the previous process saw.
+// recordRestart starts the short period after a restart in which expired values may look live again, because the
+// watermark was kept only in memory. ago is the time since the restart. maxStamp is an upper bound on the
+// timestamps that the previous process saw.
 func (w *ExpiryWatermark) recordRestart(ago time.Duration, maxStamp uint64) {
 	began := w.life.Clock().Add(-ago)
 	offset := w.life.MaxClockOffset
@@ -107,8 +108,8 @@ func (w *ExpiryWatermark) MayHaveForgottenExpiry(r *replica.Record) bool {
 	return w.lost.Load() != nil && w.mayHaveExpiredBeforeRestart(r)
 }
 
-// mayHaveExpiredBeforeRestart reports whether r has a value whose TTL deadline is so close to this node's recent
-// restart that the previous process may have treated the value as expired.
+// mayHaveExpiredBeforeRestart reports whether this node may have treated a value in r as expired before its recent
+// restart. It considers only values whose TTL ends within MaxClockOffset of the restart.
 func (w *ExpiryWatermark) mayHaveExpiredBeforeRestart(r *replica.Record) bool {
 	lost := w.lost.Load()
 	if lost == nil || run.Since(lost.keepUntil) > 0 {

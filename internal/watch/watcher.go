@@ -32,7 +32,7 @@ type Watcher struct {
 	begun bool
 	// next is the sequence number of the first change that the consumer has not received.
 	next uint64
-	// asOf is the time that the consumer's last CaughtUp update reported.
+	// asOf is the time up to which the consumer has all acknowledged writes, according to its last CaughtUp update.
 	asOf monotonicTime
 	// notifiedAt is when the consumer last received a CaughtUp update, or an empty update during the initial load.
 	notifiedAt monotonicTime
@@ -68,14 +68,14 @@ func (w *Watcher) Close() {
 // delivery, so a slow consumer keeps no old values in memory.
 type PendingChanges []*cacheEntry
 
-// Pop removes the first key and returns its state, or nil if the key has not been read yet.
+// Pop removes the first key and returns its state, or nil if the watch cache has not loaded the key yet.
 func (c *PendingChanges) Pop() *KeyState[ReadResult] {
 	e := (*c)[0]
 	*c = (*c)[1:]
 	return e.state.Load()
 }
 
-// All yields the states of the keys that have been read, without removing them from c.
+// All yields the state of each key, without modifying c. It skips the keys that the watch cache has not loaded yet.
 func (c PendingChanges) All(yield func(*KeyState[ReadResult]) bool) {
 	for rest := c; len(rest) > 0; {
 		if s := rest.Pop(); s != nil && !yield(s) {
@@ -115,9 +115,8 @@ func (w *Watcher) AwaitUpdate(ctx context.Context, woken run.Signal) (Update[Rea
 	return Update[ReadResult]{}, errs.Closed
 }
 
-// takeUpdate returns the entries that have changed, and fills in all fields of the update n except States. It does
-// both under one lock, so that an update that says "caught up" never lacks a change that arrived between the two
-// steps.
+// takeUpdate fills in the consumer's next update, except for n.States, and returns the changed entries. It does
+// both under one lock. Otherwise an update could say "caught up" and yet miss a change.
 func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*cacheEntry, ok bool, err error) {
 	f := w.cache
 	h := w.cache.hub
@@ -175,9 +174,9 @@ func (w *Watcher) isFirstSnapshotReadyLocked() bool {
 	return w.cache.asOf >= w.start || (!defences.WatchStart && w.cache.asOf > 0)
 }
 
-// isStaleLocked reports whether the watch has been unable for StaleAfter to confirm that it is up to date. A new
-// watcher is not stale while its cache is still loading and making progress. A Stale event would make the client
-// abandon that load and start over on another node.
+// isStaleLocked reports whether the watch was last known to be up to date more than StaleAfter ago. A new watcher
+// is not stale while its cache is still loading and making progress. A Stale event would make the client abandon
+// that load and start over on another node.
 func (w *Watcher) isStaleLocked(now monotonicTime) bool {
 	return now-max(w.cache.asOf, w.start) > StaleAfter && (w.begun || !w.cache.isLoadingLocked(now))
 }

@@ -16,8 +16,8 @@ import (
 // maxEpochMarkers limits the number of epochs in one batch. A batch that would exceed it is treated as full.
 const maxEpochMarkers = 256
 
-// maxUploadTriggerBytes limits the size at which a batch is uploaded early. The rest of a larger buffer is a reserve
-// for slow uploads.
+// maxUploadTriggerBytes is the batch size that triggers an early upload however large the buffer is. The remaining
+// buffer space holds the records that arrive during a slow upload.
 const maxUploadTriggerBytes = 16 << 20
 
 // clockReadInterval is how long records share one clock reading. Reading the clock costs more than copying a
@@ -34,13 +34,13 @@ type logBatch struct {
 	through int64
 	// follows is set if no record was missed between the previous batch and this one.
 	follows bool
-	// gap is set only if the previous batch overflowed and dropped records. It bounds the timestamps of those
-	// records, and of the stream of log segments that broke off, so that a backup can find what is missing.
+	// gap is set only if the previous batch overflowed and dropped records. It tells an incremental backup which
+	// range of timestamps may be missing from the archived log.
 	gap timestampBounds
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool
-	// pinPoint, if not nil, is the log position that the archive reaches with this batch. Once the batch is
-	// uploaded, the store may purge the tombstones before that position.
+	// pinPoint, if not nil, identifies the tombstones that are safely archived once this batch is uploaded. The
+	// store may then purge them.
 	pinPoint *store.ArchivePosition
 }
 
@@ -148,7 +148,8 @@ func (c *recordCollector) advanceTime() (unixMillis int64) {
 	return c.updateTimeLocked()
 }
 
-// lastClockReading returns the collector's cached time. No record so far was logged later than that.
+// lastClockReading returns the time at which the collector last read or advanced its clock. Records are labelled
+// with this time, so none has a later one.
 func (c *recordCollector) lastClockReading() (unixMillis int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -188,8 +189,8 @@ func (c *recordCollector) recordEpochChangeLocked() {
 		return
 	}
 	if !c.mu.everStoredPartitions && len(b.markers) > 1 {
-		// Drop the epoch changes recorded so far, except the first. The node has stored no data yet, so the archive
-		// does not need them.
+		// The node has stored no data yet, so the archive does not need its earlier epoch changes. Keep only the
+		// first marker, which holds the batch's start time.
 		b.markers = b.markers[:1]
 		b.epochs = b.epochs[:1]
 	}
@@ -200,7 +201,7 @@ func (c *recordCollector) recordEpochChangeLocked() {
 	c.mu.place = place
 	c.mu.lastOwnershipChangeEpoch = archive.LastOwnershipChangeEpoch(place.Epoch)
 	c.mu.everStoredPartitions = c.mu.everStoredPartitions || place.Held.Len() > 0
-	// Make the next record read the clock, which also assigns a time to this epoch change.
+	// Force the next addRecord call to read the clock, so that this epoch change has a time by then.
 	c.mu.readAt = time.Time{}
 	if len(b.markers) >= maxEpochMarkers {
 		c.endBatchLocked()

@@ -70,7 +70,8 @@ type SyncLatencyScaledClock struct {
 	behind     time.Duration
 }
 
-// Advance accounts for the real time that has passed since the previous call, and returns the clock's reading.
+// Advance moves the clock forward and returns its new reading. It adds the real time since the previous call, or
+// only a fraction of that time if syncs are slow.
 func (c *SyncLatencyScaledClock) Advance(now time.Time, syncs *SyncLatency) time.Time {
 	if !c.lastReadAt.IsZero() {
 		c.behind += time.Duration(float64(now.Sub(c.lastReadAt)) * (1 - 1/syncs.slowdownFactor()))

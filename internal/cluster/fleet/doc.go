@@ -2,11 +2,11 @@
 // decides which instances own data, which are declared lost, and when a stopping instance may close. Owners that
 // keep their disks stop one at a time, and the owner that may stop is said to have the turn.
 //
-//	           PlanRoles sets a goal           the move ends
+//	           PlanRoles chooses it            the move ends
 //	standby -----------------------> successor ---------------> owner ----> has the turn, and closes
 //	  |  ^     it stops or fails         |                      |   |
-//	  |  +-------------------------------+----------------------+   | most voters miss it
-//	  v                                    it has handed over       v
+//	  |  +-------------------------------+----------------------+   | most voters cannot reach it
+//	  v                                    its data has moved       v
 //	dismissed <--------------------------------------------------- lost
 //
 //

@@ -34,9 +34,9 @@ func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
 	}
 }
 
-// isCausalReadRepair reports whether w is a read repair of a causal record whose values were all written outside
-// Paxos. The owner must check such a repair for a race with Paxos. For records with Paxos values, the read's
-// coordinator does that check.
+// isCausalReadRepair reports whether w is a read repair of a causal record, which this owner must check for a
+// concurrent Paxos ballot. It returns false if Paxos wrote any of the record's values, because the read's
+// coordinator then does the check.
 func (o *Owner) isCausalReadRepair(w *store.WriteBatch) bool {
 	if w.Source != replica.WrittenBack || len(w.Records) != 1 || !o.store.Place().Strong() {
 		return false
@@ -45,9 +45,9 @@ func (o *Owner) isCausalReadRepair(w *store.WriteBatch) bool {
 	return r.Causal && !paxos.HasValueProposedByPaxos(r) && defences.MissedBallots
 }
 
-// rejectIfRacedWithPaxos adds a check to the completion callback of w, a read repair of a causal record. The repair
-// is rejected if this node knows of a Paxos ballot that the record does not reflect. The reader then falls back to
-// reading the key through Paxos.
+// rejectIfRacedWithPaxos makes w, a read repair of a causal record, fail if this node knows of a Paxos ballot that
+// is unfinished or missing from the record's history. The reader then reads the key through Paxos instead. The
+// check runs in w.Done, after the record has been stored.
 func (o *Owner) rejectIfRacedWithPaxos(w *store.WriteBatch) {
 	// Copy the record, because the check below needs it after the caller may have reused its buffer.
 	w.CloneRecords()

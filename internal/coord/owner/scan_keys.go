@@ -63,7 +63,7 @@ type ValueTruncation uint8
 const (
 	// Values requests complete values.
 	Values ValueTruncation = iota
-	// States requests complete values only for counters, sets and maps.
+	// States is like Keys, but also requests the complete values of counters, sets and maps.
 	States
 	// Keys requests only the keys, with their versions and expiry times.
 	Keys

@@ -110,8 +110,8 @@ func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refu
 	return fmt.Errorf("%w: %w", errs.NotReady, refused)
 }
 
-// errStartOrRecover advises the operator to restart the missing members or to recover without them. It is used when
-// their IDs are not known.
+// errStartOrRecover advises the operator to restart the missing members or to recover without them. It is the
+// fallback for when there is no more specific advice that names those members.
 var errStartOrRecover = wording.Errorf("start the members that are down; " +
 	"if they are permanently gone, restore the archive if there is one, " +
 	"or else stop what is left of them and name them to {DB.ForceRecoverWithDataLoss|'kvctl recover'}")

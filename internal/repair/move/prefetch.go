@@ -158,8 +158,8 @@ func (f *pagePrefetcher) releasePageAndThrottle(pg *streamedPage, storeTime, pau
 	f.pause(pause)
 }
 
-// skipPartition discards the queued ranges of the partition after a failure, because its cursor must not advance past
-// a gap.
+// skipPartition discards the partition's queued token ranges after a fetch has failed. Streaming resumes after the
+// last stored range, so storing a later range would skip the failed one for good.
 func (f *pagePrefetcher) skipPartition(partition int) {
 	f.queue = slices.DeleteFunc(f.queue, func(pc *pendingTokenRange) bool {
 		pc.discarded = pc.discarded || pc.partition == partition
@@ -277,8 +277,8 @@ func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) (lastToken
 	if d.tokens == 0 || bytes < minSplitPageBytes {
 		return hi
 	}
-	// Aim to fill only half a page. The sender may end a page when it is two thirds full, and a range may hold more
-	// data than estimated.
+	// Aim for half of the requested size, because the sender may end a page when it is two thirds full, and the
+	// estimate may be too low. Also stay well below the size of the full pages received so far.
 	target := min(float64(bytes)/2, cmp.Or(d.fullPageBytes, pageBytes)*3/4)
 	pieces := math.Ceil(float64(hi-lo) / max(1, d.tokens*min(1, target/d.bytes)))
 	if pieces < 2 {
@@ -290,9 +290,9 @@ func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) (lastToken
 const (
 	// pageBytes is the size of a streamed page when streaming is not throttled.
 	pageBytes = 768 << 10
-	// minThrottledPageBytes is the size to which pages shrink under client load. Each page has a fixed cost: every
-	// sender does one read per sorted run. Below this size, that cost would use up most of the time that the
-	// throttle grants to streaming.
+	// minThrottledPageBytes is the size to which pages shrink under client load. With smaller pages, throttled
+	// streaming would spend most of its time on overhead: each page costs every sender one read per sorted run of
+	// its LSM tree.
 	minThrottledPageBytes = pageBytes / 2
 	// A page smaller than smallPageBytes still counts as that size when pauses and memory use are computed.
 	smallPageBytes = 64 << 10
