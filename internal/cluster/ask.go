@@ -216,7 +216,7 @@ func DecodeAnswer[T any](a Answer, decode func([]byte) (T, error)) (reply T, err
 // ObserveReply advances the local clock to a reply's timestamp, and fetches the sender's membership epoch if it is
 // newer. Send does this automatically. Code that bypasses Send to avoid allocations must call ObserveReply itself.
 func (c *Cluster) ObserveReply(p *replica.Reply, from *Node) {
-	// Observe fails only to reject a timestamp that is too far ahead. The reply itself is still usable.
+	// Ignore the error. It only means that the timestamp is too far ahead, and the reply is still usable.
 	_ = c.store.Clock.Observe(p.Stamp)
 	if p.Epoch > c.View().Number {
 		c.members.enqueuePeerEpoch(from.Addr, p.Epoch)

@@ -40,7 +40,7 @@ const (
 // A seedList holds the addresses through which a node finds its cluster. dns:// and srv:// seeds are resolved
 // periodically, because their addresses change.
 type seedList struct {
-	ownAddr string // this node's address, which addrs omits
+	ownAddr string // this node's address, which the addrs method leaves out
 	fixed   []string
 	names   []*dnsSeed
 	ready   func() bool // reports whether the node is ready
@@ -171,7 +171,7 @@ func (s *seedList) unresolvedErrors() (all errorList) {
 	return all
 }
 
-// dnsProblems returns a condition for each DNS seed whose last lookup failed, even if it has addresses from an
+// dnsProblems returns a warning for each DNS seed whose last lookup failed, even if it has addresses from an
 // earlier lookup.
 func (s *seedList) dnsProblems() (all []condition.Condition) {
 	for _, n := range s.names {
@@ -390,8 +390,8 @@ func (m *membership) answerReachabilityQuery(r *transport.Request) {
 		r.Reply([]byte{replica.Reaching}, nil)
 		return
 	}
-	// Report the sender's address to the membership loop, which closes the connection opened below once it is idle.
-	// The sender's epoch is unknown, so pass 0.
+	// The code below may open a connection to the sender. Tell the membership loop about the address, so that it
+	// closes the connection once it is idle. The sender's epoch is unknown, so pass 0.
 	m.enqueuePeerEpoch(r.From.Addr, 0)
 	p := m.cluster.mux.Peer(r.From.Addr)
 	id := p.Remote()

@@ -54,14 +54,14 @@ type Target struct {
 	// While the partition is moving, Incoming is set if the member is gaining it, and Outgoing if the member is
 	// losing it.
 	Incoming, Outgoing bool
-	// tieBreaker orders equally good targets differently on each coordinator, to spread the load. It is how far the
-	// member comes after this node in the member list, or 0 if this node does not store the partition.
+	// tieBreaker orders equally good targets differently on each coordinator, to spread the load. It is the
+	// member's index minus this node's index, with wraparound. It is 0 if this node does not store the partition.
 	tieBreaker uint16
 	// StandIn, if not nil, is the node that stores a sloppy-quorum hint on behalf of this member.
 	StandIn *Node
 }
 
-// Target returns n as a Target for a call that begins now.
+// Target returns n as the destination of a call, with a snapshot of whether n is currently usable.
 func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up() || n.OffLimits} }
 
 // Targets returns the owners of the partition, including nodes that it is moving to, in the order in which a read
@@ -177,7 +177,8 @@ func (c *Cluster) RoundTripAllowance(v *View) time.Duration {
 	return min(2*c.longestRoundTrip(v), maxNetworkDelay)
 }
 
-// longestRoundTrip returns the longest round-trip time in the latest clock readings of the live members.
+// longestRoundTrip returns the round-trip time to the most distant live member. The times were measured when this
+// node last compared clocks with each member.
 func (c *Cluster) longestRoundTrip(v *View) (longest time.Duration) {
 	c.clocks.mu.Lock()
 	defer c.clocks.mu.Unlock()

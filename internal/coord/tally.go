@@ -48,9 +48,11 @@ type writeReply struct {
 	overwritten bool
 }
 
-// newWriteReply converts an owner's reply to a writeReply. For a rejection, the parameter newer identifies the
-// conflicting write or Paxos ballot. The low bits of newer.Stamp say whether readers could have seen the rejected
-// write, and are decoded only here.
+// newWriteReply converts an owner's reply to a writeReply. If the owner rejected the write, the dot newer
+// identifies the conflicting write or Paxos ballot.
+//
+// A rejection also says whether readers could have seen the write. The owner encodes that in the low bits of
+// newer.Stamp, which only this function decodes.
 func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epoch uint64) writeReply {
 	switch {
 	case status == replica.OK:
@@ -92,10 +94,12 @@ type writeTally struct {
 	ignoresForgottenPromises bool
 	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If such an owner now reports
 	// a newer write, the two writes are concurrent and either order is valid. The reply therefore counts as an
-	// acknowledgement. All bits are set once the write's timestamp is final.
+	// acknowledgement.
+	//
+	// A write that will not be retried with a new timestamp may set all bits, to treat every owner this way.
 	earlierResponders uint64
-	// earlierReports says at which owners readers could see the write, according to earlier attempts with the same
-	// timestamp. It is nil in the first attempt.
+	// earlierReports records whether each owner made the write visible to readers during earlier attempts with the
+	// same timestamp. It is nil in the first attempt.
 	earlierReports *writeVisibilityReports
 
 	// The remaining fields summarize the answers.
@@ -275,9 +279,9 @@ func (t *writeTally) ackMask() (targetMask uint64) {
 // canKeepTimestamp reports whether a write may keep its timestamp although some owner holds a newer write
 // (rule: superseded).
 //
-// It may if both writes need a majority, and a majority has acknowledged this write. Had the newer write completed
-// before this call, one of those owners would have held it. The writes are thus concurrent, and either order is
-// valid. A new timestamp could make readers see this write twice.
+// The timestamp can be kept if both writes need a majority, and a majority has acknowledged this write. No owner in
+// that majority had the newer write when this call began, so it cannot have completed by then. The two writes are
+// thus concurrent, and either order is valid. A new timestamp could make readers see this write twice.
 func (t *writeTally) canKeepTimestamp(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, t.ackMask())
 }
@@ -349,8 +353,8 @@ func (t *writeTally) markSilentOwnersSlow(targets []cluster.Target) {
 	}
 }
 
-// ownersThatStored returns the UIDs of the owners that have stored the write, whether they voted for it or held a
-// newer write. It returns nil if a Paxos ballot has preempted the write.
+// ownersThatStored returns the UIDs of the owners that have stored the write. An owner stores a write even if it
+// rejects it because of a newer one. The result is nil if a Paxos ballot has preempted the write.
 func (t *writeTally) ownersThatStored(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
 		stored := a.Done && (a.Err == nil || a.Err == errs.Superseded)
@@ -389,16 +393,17 @@ func (t *writeTally) ownersNeedingHint(targets []cluster.Target) (uids []uint64)
 //   - Visible at a majority: the write counts as applied, and then replaced by a concurrent write.
 //   - Never visible at a majority: no quorum read has returned the value, so a retry is safe.
 type writeVisibilityReports struct {
-	// wasVisible lists the UIDs of the owners at which readers could see the write at some time. neverVisible lists
-	// the owners that, in every attempt, answered "never visible" or refused the write for its outdated epoch. An
-	// owner is left out of neverVisible if any of its replies was lost. That reply may have said "visible", and the
-	// owner may have forgotten since.
+	// wasVisible lists the UIDs of the owners that have ever made the write visible to readers.
+	//
+	// neverVisible lists the owners that certainly have not. In every attempt, they answered "never visible" or
+	// refused the write for its outdated epoch. One lost reply disqualifies an owner, because the owner may have
+	// made the write visible in that attempt and then forgotten doing so.
 	wasVisible, neverVisible []uint64
 	verdict                  paxos.WriteVisibility
 }
 
-// ownersByWriteVisibility returns bit masks of the owners at which the write was visible, and was never
-// visible, over all attempts so far.
+// ownersByWriteVisibility returns two bit masks that cover all attempts so far. wasVisible has the owners that made
+// the write visible to readers, and neverVisible has those that certainly did not.
 func (t *writeTally) ownersByWriteVisibility(targets []cluster.Target) (wasVisible, neverVisible uint64) {
 	if t.earlierReports == nil {
 		return t.wasVisible, t.neverVisible
@@ -438,9 +443,9 @@ func (t *writeTally) collectVisibilityReports(targets []cluster.Target) *writeVi
 // shouldAwaitVisibilityReports reports whether a last-writer-wins write that conflicted with Paxos should wait for
 // more answers.
 //
-// The write waits for every responsive owner, because a missed answer can rule out a retry. A retry needs a
-// majority of owners that have answered "no reader saw the write" in every attempt. The wait ends early if a
-// majority reports that the write was visible.
+// A retry is safe only if a majority of the owners confirms that no reader saw the write. An owner counts only if
+// it has answered every attempt, so the write waits for all responsive owners. The wait ends early if a majority
+// reports that the write was visible.
 func (t *writeTally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasSupersededOrPreempted())
 	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.WasVisible {

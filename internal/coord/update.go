@@ -26,7 +26,7 @@ const MaxReruns = 8
 var errQueuedTooLong = errors.New("earlier calls of the key through this node were not over")
 
 // An UpdateFunc computes the write of an Update from held, the key's current siblings. It must use now to decide
-// which of them have expired. It is allowed to close the node.
+// which of them have expired. It can call DB.Close without causing a deadlock.
 type UpdateFunc func(held vclock.Set, now time.Time) (Write, error)
 
 // An UpdateResult is the value that an Update has written, and its version.
@@ -266,7 +266,8 @@ type Step struct {
 }
 
 // A SetChange describes how a Redis command changes a CRDT set, so that the change can be applied without decoding
-// the set. Set is the value that the command's Update function received. That function must have checked that:
+// the set. It holds the encoded set that the command's Update function received, and the mutation to apply. The
+// Update function must have checked that:
 //   - the mutation is valid,
 //   - the set's timestamps cannot overflow, and
 //   - the result is neither empty nor too large.
@@ -281,9 +282,9 @@ var ErrNoBallot = fmt.Errorf("%w: the update would take no ballot", errs.Invalid
 
 type redisContextKey struct{}
 
-// ForRedis returns a context in which DB.MutateAndGet follows Redis in treating an empty value as the wrong type,
-// rather than as absent. It exists for version 0.3.0 of the Redis server in contrib/resp. Newer code uses package
-// bridge.
+// ForRedis returns a context that makes DB.MutateAndGet check types as Redis does: an empty value causes a
+// wrong-type error, instead of counting as an absent key. It exists for version 0.3.0 of the Redis server in
+// contrib/resp. Newer code uses package bridge.
 func ForRedis(ctx context.Context) context.Context {
 	return context.WithValue(ctx, redisContextKey{}, true)
 }

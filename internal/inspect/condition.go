@@ -341,12 +341,13 @@ func (in *Inspector) DoHalfOfPeersRefuseWrites(v *cluster.View, answers []cluste
 //   - The result is "" if every responding member has missed writes too, as happens under overload or packet loss.
 //   - Members in other data centres are ignored, because during a WAN outage they hold writes for every local node.
 func (in *Inspector) FindPeerWithUndeliveredWrites(v *cluster.View, answers []cluster.Answer) (memberID string) {
-	// holders maps the UID of each member that has missed writes to the ID of a member that holds them.
+	// holders has an entry for each member that has missed writes, keyed by UID. The value names a member that has
+	// yet to deliver such writes.
 	holders := map[uint64]string{}
 	for target, kept := range in.hints.Backlogs() {
 		if kept.Hints > 0 || kept.Partitions > 0 {
-			// Record that the target has missed writes. The holder is this node, whose ID is never returned and can
-			// be left empty.
+			// This node has undelivered writes for the member target. Only the entry's presence matters, because
+			// the function never returns this node's own ID.
 			holders[v.Successor(target)] = ""
 		}
 	}

@@ -20,12 +20,12 @@ func (a *Acceptor) MayOpenBallotExtendTTL(sweepCount, token uint64, key []byte, 
 	if isOpen && !foundExpired {
 		return true
 	}
-	// Load the token range's promise after the key's promise. Another goroutine may raise the former and then drop
-	// the latter. Loading in the opposite order could miss the ballot in both places.
+	// Load the range promise after the per-key promise. A concurrent sweep may replace a per-key promise with a
+	// range promise. In the opposite order, both loads could miss the ballot.
 	rangePromise := a.PromisedBallotForRange(token)
 	if !HasValueProposedByPaxos(r) {
-		// For a record written outside Paxos, consider only the promises that this owner made and forgot. Leave out
-		// those inherited from the partition's previous owners.
+		// The range promise may also stand for promises that the partition's previous owners made. If Paxos did not
+		// write r, only the promises that this owner has forgotten count, so cap the ballot at their upper bound.
 		rangePromise = min(rangePromise, a.MaxLostPromise())
 	}
 	return !isRangePromiseObsolete(rangePromise, r, horizon) || sweepCount != a.sweepCount.Load()

@@ -23,8 +23,9 @@ type checksumDifferences map[int]sums.Sum
 // (rule: equal-sums). The checksums cover the writes between the tombstone GC horizon and the timestamp upTo. If
 // the member does not answer, for example because it runs an older version, the partitions count as unequal.
 //
-// knownDifferences holds earlier mismatches that proved to be false alarms. Checksums that still differ by the same
-// amount count as equal, and outdated entries are deleted. newDifferences holds the mismatches that this call found.
+// Two checksums can differ although the records are equal. knownDifferences holds such harmless differences from
+// earlier comparisons. A partition counts as equal if its difference is unchanged. Otherwise its entry is deleted.
+// newDifferences holds the other differences that this call found.
 //
 // A caller that needs proof of equality passes nil for knownDifferences. A partition whose checksum may omit some
 // records, as after a restart, then counts as unequal too.

@@ -39,13 +39,13 @@ const (
 	// that the peer can tell the two kinds apart.
 	recoveryCutoff = math.MaxUint64 - 1
 	beforeGCCutoff = math.MaxUint64
-	// lookupsPerPause is the number of single-token reads between two pauses.
+	// lookupsPerPause is how many tokens anti-entropy looks up before it pauses to yield to clients.
 	lookupsPerPause = 32
 	// maxRoutineTokens limits the token range that periodic anti-entropy scans per session while clients are active.
 	// Scans must be short, because a key that is overwritten between the two nodes' scans shows up as a difference.
 	maxRoutineTokens = 1 << 60
-	// While clients are active, periodic anti-entropy works on one message for at most the request timeout divided
-	// by routineTimeDivisor.
+	// routineTimeDivisor keeps the steps of periodic anti-entropy short while clients are active. The work for one
+	// request or reply stops after 1/routineTimeDivisor of the request timeout.
 	routineTimeDivisor = 40
 )
 
@@ -175,8 +175,9 @@ func (c *replicaComparison) yieldToClients(ctx context.Context, timer *throttleP
 // A throttlePauseTimer tracks the pauses of one scan or series of lookups.
 type throttlePauseTimer struct {
 	resumedAt time.Time
-	// overslept is the time by which earlier pauses were too long. It is deducted from the next pauses. On a busy
-	// node even the shortest sleep takes milliseconds, which would leave a scan only a fraction of its share of time.
+	// overslept is the time by which earlier pauses were too long. It is deducted from the next pauses. Otherwise a
+	// scan would run far more slowly than intended on a busy node, where even the shortest sleep takes
+	// milliseconds.
 	overslept time.Duration
 }
 
@@ -368,16 +369,16 @@ func (s recordDigests) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 }
 
 // mustExistOnAllOwners reports whether every owner must have r, because r is no newer than the tombstone GC
-// horizon. Tombstones and expired values are exempt, because an owner may have purged them. The exemption matters
-// because peers that run an older release still send purgeable expired values.
+// horizon. It returns false for a tombstone or expired value that an owner may have purged. Current peers do not
+// send such records, but older releases still send the expired values.
 func (c *replicaComparison) mustExistOnAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)
 }
 
-// isLostLocally reports whether this node has silently lost a record that the peer sent. It returns false if this
-// node's tombstone GC horizon is ahead of the peer's, because the record may then have expired and been purged
-// here.
+// isLostLocally reports whether this node has silently lost a record that the peer sent. If this node's tombstone
+// GC horizon is ahead of the peer's, it may have purged expired records that the peer still keeps. A missing record
+// then proves nothing, and the result is false.
 func (c *replicaComparison) isLostLocally(r replica.KeyRecord) bool {
 	if !c.mustExistOnAllOwners(r) {
 		return false

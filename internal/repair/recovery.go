@@ -87,8 +87,8 @@ func (r *Repair) recoverLostData() (retryAfter time.Duration) {
 	switch {
 	case !damage.NeedsRecovery():
 		if v != nil {
-			// If this node replaces a lost one, check whether it now has all its data. Rebalancing may have
-			// delivered the last missing partition.
+			// If this node replaces a lost one, rebalancing may have delivered its last missing partition.
+			// Recompute which partitions must block writes, and end the replacement if none is left.
 			_ = damage.BlockWritesIfReplacingNode()
 		}
 		return 0
@@ -262,7 +262,7 @@ type recoverySources struct {
 	unreachableErr error
 	// expelled is set if one of the owners was removed from the cluster by a forced recovery.
 	expelled bool
-	// onlyUnsynced holds the partitions in which no owner lost more than unsynced writes.
+	// onlyUnsynced holds the partitions in which no owner is known to have lost data that was synced to disk.
 	onlyUnsynced ring.Set
 }
 

@@ -20,9 +20,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// PaxosPromises holds the promises that this node has made to Paxos proposers. They are kept only in memory. To honour
-// them after a restart, the node promises a single ballot, at least as high as any of them, for all keys
-// (rule: blanket-promise).
+// PaxosPromises holds the promises that this node has made to Paxos proposers. They are kept only in memory, so a
+// restart loses them. The restarted node picks a ballot that is at least as high as every lost promise, and treats
+// it as promised for all keys (rule: blanket-promise).
 //
 // After a clean shutdown, that ballot is the highest outstanding promise, which Close has saved. After a crash, it
 // is the saved upper bound of the node's clock, because ballots are timestamps.
@@ -80,8 +80,9 @@ func (b *PaxosPromises) restorePromisesAfterRestart() {
 // RecordProcessStart tells the Paxos acceptor when this process started. The acceptor has no memory of the writes
 // that arrived before then. Call it once the local clock has been checked against other members.
 //
-// Until this call, the acceptor derives the start time from the saved upper bound on timestamps. That estimate
-// can be far too late. It can also be too early, if an idle node accepted a write just before crashing.
+// Until this call, the acceptor uses an estimate of when the previous process exited (Clock.PreviousRunEnd). The
+// estimate can be far too late, because it comes from a timestamp limit that the clock saves in advance. It can
+// also be too early, if an idle node accepted a write just before crashing.
 func (b *PaxosPromises) RecordProcessStart(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
@@ -138,12 +139,12 @@ func (b *PaxosPromises) makePromiseDurableLocked(ctx context.Context, ballot uin
 // raiseRangePromisesLocked promises a Paxos ballot for every key in the partitions. This covers promises that the
 // node has lost, or that former owners made. Store.changing must be held.
 //
-// Set mayHaveSkippedOwner if another owner may hold an accepted proposal that this node has never seen. The node
-// then assumes, as after a crash, that unknown proposals up to ballot can still take effect. Set it in two
-// cases:
-//   - This node may have recovered its data without reading every other owner.
-//   - An old owner was lost during a move. Another new owner may have copied its data in time, while this node did
-//     not.
+// Set mayHaveSkippedOwner if another owner may hold an accepted proposal that this node has never seen. That can
+// happen in two cases:
+//   - This node may have recovered its data without reading from every other owner.
+//   - An old owner was lost during a move, after another new owner had copied from it but before this node had.
+//
+// The node then assumes, as it does after a crash, that unknown proposals up to ballot can still take effect.
 func (b *PaxosPromises) raiseRangePromisesLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
@@ -204,9 +205,9 @@ func (b *PaxosPromises) endStaleLeases(old *Place) {
 
 // MustWaitForClock reports whether a request with the given timestamp should be delayed instead of rejected.
 //
-// After a crash, this node replaces its lost Paxos promises with a range promise, whose ballot is a timestamp
-// slightly in the future. If it rejected a lower request, the sender would retry above that ballot, and so push its
-// own clock into the future. Requests therefore wait until the current time has reached the ballot.
+// After a crash, this node replaces its lost Paxos promises with a range promise. The promised ballot is a
+// timestamp T slightly in the future. Rejecting a request with an earlier timestamp would make the sender retry
+// above T, which would push the sender's clock into the future. Such requests therefore wait until time T.
 func (b *PaxosPromises) MustWaitForClock(token, stamp uint64) bool {
 	return !b.AllPromisesBelow(stamp) && stamp <= b.PromisedBallotForRange(token) && b.store.Clock.TimestampAtNowPlus(time.Millisecond) < b.PromisedBallotForRange(token)
 }
@@ -224,9 +225,9 @@ func (b *PaxosPromises) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerDotForReadRepair returns the dot with which to warn a reader that its read repair of write d is already
-// overwritten here. newer is the overwriting local write, or zero. The result is newer if d's coordinator may still
-// retry d, and otherwise zero.
+// newerDotForReadRepair decides whether to warn a reader that the write d, which it is repairing, has already been
+// overwritten on this node. The parameter newer identifies the overwriting write, or is zero. A warning is needed
+// only if d's coordinator may still retry d. The result is the overwriting write's dot, or zero for no warning.
 //
 // Without the warning, an overwritten value could come back (rule: read-once):
 //  1. One read returns d's value, and a second read returns the newer value.
@@ -244,9 +245,9 @@ func (b *PaxosPromises) newerDotForReadRepair(token uint64, d, newer vclock.Dot)
 	return newer
 }
 
-// These constants limit the disk reads of the periodic sweep that discards obsolete Paxos promises. A promise older
-// than youngPromiseAge rarely becomes obsolete before the next tombstone GC, so its key is read from disk only once
-// every fullSweepEvery sweeps. The limit is lifted while the promise table is over half full.
+// A periodic sweep discards obsolete Paxos promises. To check a promise, it may have to read the key from disk. A
+// promise that has lasted for youngPromiseAge usually lasts until the next tombstone GC, so only one sweep in
+// fullSweepEvery reads the disk for it. While the promise table is over half full, every sweep does.
 const (
 	youngPromiseAge = time.Second
 	fullSweepEvery  = 32
@@ -331,11 +332,13 @@ func (b *PaxosPromises) localRecordSatisfies(key []byte, mayReadDisk bool, condi
 // blocksTombstoneGC reports whether an unfinished Paxos ballot prevents advancing the partitions' tombstone GC
 // horizon (rule: missed-record). It may block on the disk.
 //
-// Suppose that a proposer read a key just before a record arrived. Its proposal may still overwrite that record.
-// Reads learn of this risk from the promise, but a crash loses the promise. If the horizon had passed the record,
-// reads would then wrongly treat the record as final.
+// Reads treat a record at or below the horizon as final, so advancing too early is unsafe:
+//  1. A proposer gets this node's promise, and reads a key.
+//  2. A record for the key arrives. Only the promise tells reads that the proposer may overwrite it.
+//  3. The horizon advances past the record's timestamp, and a crash loses the promise.
+//  4. A read treats the record as final, although the proposer may still overwrite it.
 //
-// GC is only delayed. Once the proposed horizon is above the ballot, the proposer can no longer write.
+// GC is only delayed. A later round may choose a horizon above the ballot, which stops the proposer from writing.
 func (b *PaxosPromises) blocksTombstoneGC(partitions ring.Set, horizon uint64) bool {
 	s := b.store
 	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.ForPartition(p).Recorded < horizon })

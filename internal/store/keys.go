@@ -32,17 +32,17 @@ const (
 	keyAsyncSync      = "node/lazy"       // present while the node acknowledges writes before syncing them
 	keyCluster        = "cluster/name"    // the cluster's name, as text
 	keyCeiling        = "clock/ceiling"   // an upper bound on all issued timestamps, 8 bytes
-	keySlowDiskMargin = "clock/lead"      // the time added to the clock's upper bound because of a slow disk, 8 bytes
+	keySlowDiskMargin = "clock/lead"      // how much further ahead than usual keyCeiling was set because the disk was slow, 8 bytes
 	keyBallots        = "ballots/floor"   // the highest Paxos promise after a clean shutdown, else MaxUint64, 8 bytes
 	keyPromised       = "ballots/used"    // 1 if the node has ever promised a Paxos ballot, 8 bytes
 	keyTopology       = "topology/state"  // the opaque state of the membership protocol
-	keyEpoch          = "epoch/"          // with a 20-digit number appended: that membership epoch
+	keyEpoch          = "epoch/"          // "epoch/E" holds membership epoch E, where E has 20 digits
 	keyNewestEpoch    = "topology/epoch"  // the newest membership epoch, in clusters that support partition moves
 	keyMoves          = "move/state"      // which moving partitions were received, and which await deletion
 	KeyOptions        = "node/options"    // the zone, data centre, weight and replica count last applied, as JSON
-	keyHorizon        = "horizon/"        // with a number appended: the tombstone GC timestamps of 64 partitions
+	keyHorizon        = "horizon/"        // "horizon/N" holds the tombstone GC horizons of partitions 64*N to 64*N+63
 	KeyHintsClosed    = "node/hint-floor" // the timestamp up to which sloppy-quorum hints are rejected, 8 bytes
-	KeyExchange       = "exchange/"       // with a 5-digit partition appended: the epoch in which its repair was requested
+	KeyExchange       = "exchange/"       // "exchange/P" holds the epoch of the repair request for partition P (5 digits)
 )
 
 // SystemKeys stores the node's metadata as system keys. Writes are always synced, regardless of the sync policy. Only one
@@ -62,8 +62,9 @@ type SystemKeys struct {
 	// deferred holds the updates that could not be written at startup because the disk was full, or nil. The next
 	// Set writes them.
 	//
-	// They reach the disk before any write that this node coordinates, because issuing the first timestamp calls
-	// Set. For writes from other nodes, see Store.CheckAcceptsWrites.
+	// The updates must reach the disk before the node accepts a write. If this node coordinates the write, its
+	// clock ensures that by calling Set before it issues its first timestamp. For writes from other nodes, see
+	// Store.CheckAcceptsWrites.
 	deferred atomic.Pointer[[]SystemKeyUpdate]
 	// flushing is held while Set writes the updates that were deferred on a full disk. Without it, a concurrent Set
 	// could write them a second time, over newer values.
@@ -100,7 +101,7 @@ func (k *SystemKeys) load() error {
 	return nil
 }
 
-// Get returns the value of key, which must not be modified, or nil.
+// Get returns the value of key, or nil if there is none. The caller must not modify the result.
 func (k *SystemKeys) Get(key string) []byte {
 	k.mu.Lock()
 	defer k.mu.Unlock()

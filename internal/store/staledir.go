@@ -26,8 +26,8 @@ type staleDirState struct {
 	staleMarkers []uint64
 }
 
-// loadStaleDirState returns the state that was saved when the directory was found to be an outdated copy. If that
-// never happened, all horizons in the result are 0.
+// loadStaleDirState reads the tombstone GC horizons and damage markers that were saved when the data directory was
+// found to be an outdated copy. If none were saved, it returns a horizon of 0 for each partition.
 func (s *Store) loadStaleDirState() staleDirState {
 	n := s.Place().Ring.Partitions()
 	var words []uint64
@@ -57,8 +57,10 @@ func (f staleDirState) withoutStaleMarkers(damaged []lsm.Range) []lsm.Range {
 // lastValidGCHorizons returns, for each partition, the timestamp up to which this directory has seen every write. A
 // key that was written by then and is absent here must have been deleted.
 //
-// That is normally the tombstone GC horizon. It is 0 if the partition has lost data. If the directory is an
-// outdated copy, it is the horizon from before recovery reset it.
+// The timestamp is:
+//   - 0, if the partition has lost data.
+//   - The tombstone GC horizon saved by markDirectoryStale, if the partition is still an outdated copy.
+//   - The current tombstone GC horizon otherwise.
 func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	place := s.Place()
 	former := s.loadStaleDirState()
@@ -78,9 +80,9 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 // LastValidGCHorizons returns the tombstone GC horizons to send to peers. A peer uses them to check whether its
 // data directory is an old copy.
 //
-// If this node's own directory is an old copy, recovery resets its horizons to 0, so the result holds the values
-// from before the reset. Otherwise a peer with an even older copy would pass its check, and could be used as a
-// source for recovery.
+// If this node's directory is itself an old copy, recovery resets its horizons to 0. The result then holds the
+// earlier values. Sending 0 would let a peer with an even older copy pass the check and become a source for
+// recovery.
 func (h *GCHorizons) LastValidGCHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
@@ -102,9 +104,9 @@ func (s *Store) markDirectoryStale() error {
 	before := s.tree.Damaged()
 	next := staleDirState{horizons: s.lastValidGCHorizons(before)}
 	if s.Place().Alone() {
-		// Discard the GC horizons, because this copy of the directory predates the other members. They may have
-		// accepted writes below those horizons that this node never saw. A key that is absent below the horizon
-		// counts as deleted, so those writes would be mistaken for deleted keys.
+		// This copy of the directory was made before any other member joined, so discard its GC horizons. The other
+		// members may have accepted writes below those horizons that this node never saw. A key that is absent
+		// below the horizon counts as deleted, so those writes would be mistaken for deleted keys.
 		clear(next.horizons)
 	}
 	if err := s.tree.Doubt(0, LastToken, false); err != nil {

@@ -22,8 +22,9 @@ const (
 	minRetryBackoff = 10 * time.Millisecond
 )
 
-// A longPollLink is the watching node's end of a long poll for changed keys. All watch caches share one link per
-// owner. A link has one goroutine, and is closed at the latest when the owners change. It is guarded by Hub.mu.
+// A longPollLink repeatedly asks one owner which watched keys have changed. All of this node's watches share one
+// link per owner. Each link has its own goroutine, and is closed when it is no longer used or the owners change. It
+// is guarded by Hub.mu.
 type longPollLink struct {
 	hub    *Hub
 	uid    uint64
@@ -33,7 +34,7 @@ type longPollLink struct {
 	id                     wire.LinkID
 	lastSent, lastAnswered uint64 // sequence numbers of the last request sent, and of the last whose reply was processed
 	sources                map[uint64]*ownerSyncState
-	// remoteCaches counts the watch caches on this link that watch keys which are not stored locally.
+	// remoteCaches counts the link's subscriptions that include keys which this node does not store.
 	remoteCaches int
 	// changes holds the filters to subscribe to or unsubscribe from, until the owner has acknowledged them.
 	changes []wire.FilterChange
@@ -160,8 +161,8 @@ func (l *longPollLink) delayBeforeNextPoll(p *wire.ChangePollReply, lastPause ti
 	case l.pollsOnlyLocallyStoredKeys():
 		return maxLinkPause
 	case p.Skipped:
-		// The owner merged several changes of one key into one report, so the key changes faster than this node
-		// polls. Lengthen the pause only gradually, because most such bursts are short.
+		// A key changed several times between two polls. Poll less often, so that each report covers more changes.
+		// Lengthen the pause only gradually, because most such bursts are short.
 		return min(max(2*lastPause, minLinkPause), maxLinkPause)
 	}
 	return 0
@@ -245,7 +246,8 @@ func (l *longPollLink) awaitResult(q *wire.ChangePollRequest, done <-chan pollRe
 }
 
 // applyPollResult applies an owner's reply to the poll q, or records the poll's failure. It schedules reads of the
-// changed keys and, for each newly acknowledged filter, a scan of the owner. sent is when q was sent.
+// changed keys. If q subscribed to more keys, it also schedules a scan of those keys on the owner. sent is when q
+// was sent.
 func (l *longPollLink) applyPollResult(q *wire.ChangePollRequest, sent monotonicTime, out *pollResult) {
 	h := l.hub
 	h.mu.Lock()

@@ -44,8 +44,8 @@ type ChangePollRequest struct {
 	Changes []FilterChange
 }
 
-// A FilterChange asks an owner to start or, if End is set, stop reporting changes of the keys that match a filter.
-// Feed is the watching node's ID for the filter, which the owner repeats in each report.
+// A FilterChange subscribes to an owner's changes of the keys that match KeyFilter. If End is set, it unsubscribes.
+// Feed identifies the subscription. The watching node chooses it, and the owner repeats it in each report.
 type FilterChange struct {
 	Feed uint64
 	KeyFilter

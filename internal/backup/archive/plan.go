@@ -34,12 +34,13 @@ func (v *PointInTimeView) planRead(token uint64) readPlan {
 	return c.planReadFromBaseBackup(c.chooseBaseBackup(v.Reached, basedBy), token, v.At)
 }
 
-// chooseBaseBackup returns the newest base backup that suits a restore to restoreTime. The archive has all
+// chooseBaseBackup returns the base backup from which to start a restore to restoreTime. The archive has all
 // acknowledged writes up to completeUntil, which must be restorable.
 //
-// A backup suits if it can restore some time in [completeUntil, restoreTime]. A backup that merely finished in that
-// range suits too, unless incompleteBaseBackups rejects it. It may hold writes that the log lacks, for example if
-// an upload buffer overflowed just before shutdown.
+// It picks the newest backup that meets either condition:
+//   - Some time in [completeUntil, restoreTime] can be restored from the backup.
+//   - The backup finished in (completeUntil, restoreTime], and incompleteBaseBackups does not list it. Such a
+//     backup may hold writes that the log lacks, for example if an upload buffer overflowed just before shutdown.
 func (c *partitionSetCoverage) chooseBaseBackup(completeUntil, restoreTime int64) *baseBackup {
 	incomplete := c.incompleteBaseBackups(completeUntil, restoreTime)
 	i := len(c.bases) - 1
@@ -51,9 +52,11 @@ func (c *partitionSetCoverage) chooseBaseBackup(completeUntil, restoreTime int64
 	return &c.bases[i]
 }
 
-// incompleteBaseBackups returns the base backups that a restore must skip because they may lack an acknowledged
-// write. A base backup holds the data of just one replica. That replica may have missed a write which is archived
-// only in another replica's older backup (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
+// incompleteBaseBackups returns the base backups that a restore must skip in favour of an older one. Even with the
+// log replayed on top, they may lack a write that was acknowledged by completeUntil.
+//
+// That is possible because a base backup holds the data of just one replica. A write that the replica missed may be
+// archived only in another replica's older backup (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
 func (c *partitionSetCoverage) incompleteBaseBackups(completeUntil, restoreTime int64) (found []*Upload) {
 	for _, b := range slices.Backward(c.bases) {
 		switch {

@@ -8,10 +8,13 @@ import (
 // This file chooses the uploads that pruning deletes, using only headers in memory. prune.go describes the model
 // and the invariants.
 //
-//	         horizon     ended   keepFrom                    latest
-//	   ---------|----------|--------|---------------------------|-->  time
-//	base        '----------'        the newest one that covers keepFrom stays, and some later ones
-//	log deleted | kept
+// keepFrom is the earliest time that must stay restorable. Pruning keeps the newest base backup from which keepFrom
+// can be restored, and some later ones. It keeps the log from that backup's horizon, the time up to which the
+// backup contains every write.
+//
+//	     backup's horizon   backup finished   keepFrom
+//	------------|------------------|-------------|-------->  time
+//	log deleted | log kept
 
 // findObsoleteUploads returns, in deletion order, the uploads that are not needed to restore any time since
 // keepFrom. It also returns the retained uploads that replace them. To keep restores fast, it retains an extra base
@@ -22,8 +25,9 @@ func (c *Catalog) findObsoleteUploads(keepFrom, spacing int64) (names []Name, re
 	// each such parent to the earliest time that must stay restorable.
 	inherited := map[*History]int64{}
 	for i, h := range slices.Backward(c.Histories) {
-		// If a newer cluster was restored from h and still depends on it, keep h restorable from that restore
-		// point. Newer clusters are visited first, so inherited[h] is already set.
+		// Find the earliest time of this cluster that must stay restorable. It may precede keepFrom if a newer
+		// cluster was restored from this one and still needs its uploads. Newer clusters are visited first, so
+		// inherited[h] is already set.
 		from := min(keepFrom, cmp.Or(inherited[h], never))
 		if i == len(c.Histories)-1 {
 			from = min(from, h.Covered.LatestTime())
@@ -132,9 +136,8 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 }
 
 // deletionWouldLookLikeLoss reports whether an integrity check would mistake the deletion of an obsolete base
-// backup for data loss. A node's last log segment refers to the node's latest backup. If that backup is gone, the
-// check reports it as lost, unless a time at or after its end can be restored
-// (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
+// backup for data loss. A node's last log segment refers to the node's latest backup. The check expects that backup
+// to exist as long as it is newer than the latest restorable time (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
 func (r *retentionPlan) deletionWouldLookLikeLoss(base Name) bool {
 	last := r.history.LastLogSegment(base.UID)
 	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.LastBackupEnd
@@ -168,8 +171,8 @@ func (c *partitionSetCoverage) baseBackupsToKeep(since, spacing int64) (kept []b
 		// When looking for the newest base backup, ignore those from which nothing can be restored yet:
 		//
 		//   1. A uploads a base backup, from which the present can be restored.
-		//   2. B uploads one that is complete only up to an earlier time. The other owners' uploads do not reach
-		//     back to it yet.
+		//   2. B uploads one that is complete only up to an earlier time. The other owners have not yet uploaded
+		//     all their writes since that time.
 		//   3. If A's backup were deleted, a restore would need an older one and the whole log since.
 		//
 		// TestABaseThatCoversNothingReplacesNoOther reproduces this.

@@ -16,7 +16,8 @@ import (
 
 const (
 	minKeyBytes = 32
-	// A head object begins with a preamble: the magic (4 bytes), the key ID (8) and a CRC32C (4).
+	// The object that holds an upload's header begins with a preamble: the magic (4 bytes), the key ID (8) and a
+	// CRC32C (4).
 	magic         = "kva1"
 	preambleBytes = 16
 )

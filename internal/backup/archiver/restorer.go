@@ -246,8 +246,9 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 		"stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}, " +
 		"or none if this is a rehearsal"
 	if len(r.catalog.Histories) == 0 {
-		// The archive has no record of the old cluster's topology. A running cluster would have uploaded it again,
-		// so assume that the old cluster has stopped. Only a restore with AllowPartial gets here.
+		// The old cluster's topology is missing from the archive. A running cluster would have noticed that and
+		// uploaded a new copy, so assume that the old cluster has stopped. Only a restore with AllowPartial gets
+		// here.
 		return nil
 	}
 	h := r.catalog.Histories[len(r.catalog.Histories)-1]

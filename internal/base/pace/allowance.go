@@ -9,8 +9,9 @@ const (
 	// maxBackoffLevel is the highest backoff level, which multiplies the timeout by 64. With a base timeout of 10 s, that
 	// is enough to send the largest record at 100 kbit/s.
 	maxBackoffLevel BackoffLevel = 6
-	// A request that finishes within 1/fastRequestDivisor of its timeout lowers the backoff level. The next request
-	// is then twice as large and has half the timeout, so at the same speed it needs at most half of its timeout.
+	// A request is fast if it finishes within 1/fastRequestDivisor of its timeout. A fast request lowers the
+	// backoff level, which doubles the request size and halves the timeout. That uses up a factor of 4, so 8 leaves
+	// a safety factor of 2.
 	fastRequestDivisor = 8
 )
 
@@ -37,8 +38,8 @@ func (a *SlowLinkBackoff) LevelForRetry(timedOutLevel BackoffLevel) (retryLevel 
 	return max(min(timedOutLevel+1, maxBackoffLevel), a.CurrentLevel())
 }
 
-// RecordTimeout records that a request at backoffLevel timed out. Concurrent requests at the same level raise the backoff
-// level only once.
+// RecordTimeout increases the backoff after a request has timed out. backoffLevel is the level at which the request
+// was sent. Several timeouts at one level have the same effect as one.
 func (a *SlowLinkBackoff) RecordTimeout(backoffLevel BackoffLevel) {
 	for {
 		present := a.CurrentLevel()

@@ -5,7 +5,8 @@
 //	socket_other.go, socket_unix.go  fallbacks that use ordinary system calls
 //
 // System calls on a non-blocking socket never wait, so on Linux this package makes them without notifying the Go
-// runtime. An ordinary system call wakes the runtime's monitor thread (sysmon), which then polls every 20 us. If
-// the kernel runs the message's receiver before it returns to the sender, sysmon also hands the sender's processor
-// to another thread.
+// runtime. That avoids two costs of an ordinary system call:
+//   - The call wakes the runtime's monitor thread (sysmon), which then polls every 20 us.
+//   - During a write, the kernel may switch to the receiving thread. The write then looks blocked, so sysmon hands
+//     the writer's processor to another thread.
 package socket

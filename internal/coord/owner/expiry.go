@@ -14,15 +14,16 @@ import (
 )
 
 // OpConfirmExpiry asks an owner to confirm that some records have expired permanently (rule: read-expiry). The
-// request is encoded like replica.OpWriteMany, but each record carries only a paxos.FingerprintOfRecord in place of its
-// dot, and its latest expiry time. Versions up to 0.6.0 have no handler for this operation.
+// request is encoded like replica.OpWriteMany, but only two fields of each record are set. Dot holds the result of
+// paxos.FingerprintOfRecord, and Deadline holds the latest expiry time. Versions up to 0.6.0 have no handler for
+// this operation.
 //
 // The answer for a key is:
 //   - OK if the owner confirms the expiry.
 //   - Behind if the owner holds a different record.
 //   - Superseded if a Paxos ballot may still renew the value.
 //
-// In all three cases the owner has raised its expiry watermark to at least the record's expiry time.
+// In all three cases, the owner from then on treats the record's expiry time as past, whatever its clock says.
 const OpConfirmExpiry replica.Op = 29
 
 func (o *Owner) serveConfirmExpiry(r cluster.Request) {
@@ -34,7 +35,8 @@ func (o *Owner) serveConfirmExpiry(r cluster.Request) {
 	o.replyWithRetry(r, nil, p.Append(nil))
 }
 
-// ConfirmExpiry answers an OpConfirmExpiry. It writes nothing, but may read the disk.
+// ConfirmExpiry checks whether each record in q has expired permanently. See OpConfirmExpiry for the possible
+// answers. It writes nothing, but may read the disk.
 func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
 	answers := make([]replica.ManyAnswer, len(q.Records))
 	for i := range q.Records {
@@ -44,8 +46,8 @@ func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replic
 }
 
 func (o *Owner) confirmRecordHasExpired(expired *replica.KeyRecord, epoch uint64, deadline time.Time) replica.Status {
-	// First raise the expiry watermark, the time up to which values count as expired whatever the local clock says.
-	// A Paxos ballot or new owner that arrives after the checks below then also treats the value as expired.
+	// Raise the expiry watermark, the time up to which values count as expired whatever the local clock says. Do so
+	// before the checks below, so that any later Paxos proposer or new owner learns that the value has expired.
 	raised := o.cluster.RaiseExpiryWatermark(expired.Deadline)
 	if !raised {
 		return replica.ClockSkew
@@ -82,7 +84,8 @@ func (o *Owner) confirmRecordHasExpired(expired *replica.KeyRecord, epoch uint64
 // succeeded. It raises the expiry watermark, the time up to which values count as expired whatever a node's clock
 // says.
 //
-// A Paxos proposer that receives the watermark cannot extend r's TTL, so reads need not wait for that proposer.
+// The caller sends the watermark to a Paxos proposer, which then sees r as expired and cannot extend its TTL. Reads
+// can therefore report the expiry without waiting for that proposer.
 func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) (isExpiryPermanent bool) {
 	deadline := siblings.ExpiryMillisOfRecord(r)
 	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedNowForExpiry().UnixMilli() {

@@ -107,7 +107,8 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	}
 	if o.store.Clock.ObserveRecord(&q.Record) != nil {
 		// The record's timestamp is too far ahead of this node's clock. Refuse the write before it reaches the
-		// store, which marks the node as holding data even for a write that fails.
+		// store. There, even a failed write marks the node as non-empty, which rules out a join that requires an
+		// empty cluster.
 		r.ReplyWithStatus(replica.ClockSkew)
 		return
 	}

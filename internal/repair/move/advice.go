@@ -64,8 +64,7 @@ func (s *pollResult) missingMemberIDs() []string {
 	return slices.DeleteFunc(s.unresponsiveAmong(s.memberIDs()), func(id string) bool { return s.Standing(s.Ring.Index(id)).Expelled })
 }
 
-// needsForcedRecovery reports whether the cluster can continue without these members only by a forced recovery,
-// which may lose writes.
+// needsForcedRecovery reports whether removing the given members requires a forced recovery, which may lose writes.
 func (s *pollResult) needsForcedRecovery(goneIDs []string) bool {
 	return !s.hasMajorityReachedEpoch(1) || s.partitionsAtRisk(s.Ring, goneIDs).Len() > 0
 }
@@ -160,8 +159,9 @@ func (m *Mover) dataLossAdvice(ctx context.Context, s *pollResult) error {
 	if countUnrecoverable(s.replies, s.replies) == 0 {
 		return nil
 	}
-	// Ask the members what exactly they have lost, to avoid a false alarm. A member that has just started also
-	// seems to lack data, and owners that lost only unsynced writes recover on their own.
+	// The data looks unrecoverable, but ask the members for details before alarming the operator. A member may
+	// appear to lack data merely because it has just started. Owners that lost only unsynced writes recover on
+	// their own.
 	incomplete := m.requestDataLossReports(s.View, "*")
 	lostSynced := m.requestDataLossReports(s.View, syncedLossesKey)
 	n := countUnrecoverable(incomplete(ctx), lostSynced(ctx))

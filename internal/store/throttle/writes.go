@@ -120,8 +120,8 @@ func (t *Throttle) collectWriteStatsIfDue(now time.Time) {
 	}
 	locked := t.mu.TryLock()
 	if locked {
-		// Read the clock again, because the caller may have passed the arrival time of a long-delayed write. With
-		// that old time, the collection would be recorded under an interval that has already ended.
+		// Read the clock again, because now may be the arrival time of a long-delayed write. The statistics would
+		// then be attributed to a collectInterval that has already ended.
 		t.collectWriteStatsIfDueLocked(run.Now())
 		t.mu.Unlock()
 	}
@@ -130,9 +130,9 @@ func (t *Throttle) collectWriteStatsIfDue(now time.Time) {
 // collectWriteStatsIfDueLocked is like collectWriteStatsIfDue, but t.mu must be held. It must precede each use of
 // t.mu.state.
 func (t *Throttle) collectWriteStatsIfDueLocked(now time.Time) {
-	// Collect the statistics once per interval. Also skip a caller whose time is one interval behind the last
-	// collection. That caller read the clock just before the interval ended, and another goroutine has collected
-	// since.
+	// Do nothing if the statistics were already collected in the interval that contains now (behind == 0), or in
+	// the next interval (behind == 1). The second case occurs if the caller read the clock just before an interval
+	// ended.
 	if behind := t.collectedIn.Load() - statsIntervalNumber(now); behind < 0 || behind > 1 {
 		t.collectWriteStatsLocked(now)
 	}

@@ -12,8 +12,8 @@ import (
 // request that, as does KVSTORE_TORTURE=1.
 func IsFullRun() bool { return effort.IsAnyFlagSet("seeds", "seed") || effort.IsTortureRun() }
 
-// RunFewSeeds runs test once per seed. A plain "go test" uses only seed 1. The flags -seeds and -seed select seeds
-// 1 to n, and KVSTORE_TORTURE=1 selects seeds 1 to 20*n.
+// RunFewSeeds runs test once per seed. A plain "go test" uses only seed 1. If the flag -seeds or -seed is given,
+// with any value, it uses seeds 1 to n. With KVSTORE_TORTURE=1 it uses seeds 1 to 20*n.
 func RunFewSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	switch {
 	case effort.IsTortureRun():
