@@ -14,9 +14,9 @@ import (
 
 // itemFromReadAtLevel converts a record that was read at the given consistency level to an Item.
 //
-// At the level Strong, a value that expired after it was read is still returned. If this node reported it as absent
-// without first deleting it, a node with a slower clock could return it later, which would break linearizability
-// (rule: seal).
+// A Strong read may report an expired value as absent only after deleting it. Otherwise a node with a slower clock
+// could return the value later, which would break linearizability. So at that level, a value that expires between
+// the read and this call is still returned (rule: seal).
 func (db *DB) itemFromReadAtLevel(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
 	mayExpire := rec.Causal || rec.Deadline != 0
 	if level != Strong || !mayExpire {
@@ -110,9 +110,11 @@ func (db *DB) rereadKeys(ctx context.Context, r *expiringReads, indexes []int) (
 	return unresolved
 }
 
-// deleteExpiredOrReread handles a value that has expired by this node's clock, but perhaps not by the owners'
-// clocks. It deletes the value so that no later read can find it. If the key also has unexpired values, it reads
-// the key again instead.
+// deleteExpiredOrReread finishes a read of a value that has expired by this node's clock, but perhaps not by the
+// owners' clocks. If the key has no other value, it deletes the expired one, so that no later read can find it.
+//
+// If the key has an unexpired sibling, it reads the key again instead. That sibling may never have been the key's
+// value, because a newer write may have arrived before the expiry.
 func (db *DB) deleteExpiredOrReread(ctx context.Context, level Consistency, it Item, got coord.GetResult) (_ Item, err error) {
 	key := it.Key
 	for attempt := 1; ; attempt++ {

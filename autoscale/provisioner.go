@@ -18,7 +18,8 @@ type Provisioner interface {
 type Order struct {
 	// ID is an idempotency key. It is unique to this Order, and stays the same when a Provisioner call is retried.
 	ID string
-	// NodeID identifies the node. For a new node it is "auto-" followed by ID, which is a valid host name.
+	// NodeID identifies the node to add or remove. For a new node it is a valid host name, made of "auto-" and the
+	// Order's ID.
 	NodeID           string
 	Zone, DataCenter string
 	// Reason is a human-readable explanation of the decision.

@@ -46,8 +46,8 @@ func (s *Snapshot) loadView(ctx context.Context) (*archive.PointInTimeView, erro
 }
 
 // Reached returns the time up to which the snapshot contains every write that a quorum acknowledged. That is
-// normally the time passed to Archive.At. It is earlier only if the archive ends before then, at a point when the
-// nodes were idle.
+// normally the time passed to Archive.At. However, idle nodes upload rarely. If the nodes were idle and their
+// uploads end before the requested time, Reached returns the time at which the uploads end.
 func (s *Snapshot) Reached(ctx context.Context) (time.Time, error) {
 	v, err := s.loadView(ctx)
 	if err != nil {

@@ -84,8 +84,8 @@ func (k *call) Complete(tag uint64, reply []byte, err error) {
 	k.mu.answeredBy = tag & 1
 	k.mu.isDone = k.mu.pending == 0 || (a.transportErr == nil && a.Err == nil)
 	if k.mu.isDone {
-		// Briefly delay writes to the socket. The woken caller will probably send another request, which can then
-		// go out in the same system call.
+		// The goroutine that waits for this reply will probably send another request right away. Briefly delay
+		// writes to the socket, so that its request can share a system call with others.
 		k.routes[k.mu.answeredBy].mux.Hold()
 		k.wake.Set()
 	}
@@ -177,7 +177,8 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	if err := t.send(k, r, q.Op); err != nil {
 		return t.noReplyError(r, err, false)
 	}
-	// A wire.Update request only reads the key. The new value follows in a separate request, wire.Next.
+	// An update takes two requests: wire.Update only reads the key, and wire.Next writes the new value. wire.Stop
+	// only cancels an operation.
 	mutates := !q.Op.IsRead() && q.Op != wire.Update && q.Op != wire.Stop
 	if err := t.awaitReply(k, q.Op, mutates); err != nil {
 		return t.noReplyError(r, err, mutates)

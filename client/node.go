@@ -62,8 +62,8 @@ func (n Node) BackupIncremental(ctx context.Context, dir string, keep int) (kvst
 	return n.requestIncrementalBackup(ctx, dir, strconv.Itoa(keep))
 }
 
-// PruneBackups deletes backups older than the given one; keep is the number to retain. A node too old to support it
-// returns ErrInvalid. See [kvstore.DB.PruneBackups].
+// PruneBackups deletes old incremental backups, as if the given backup had just been made by BackupIncremental with
+// this value of keep. A node too old to support the call returns ErrInvalid. See [kvstore.DB.PruneBackups].
 func (n Node) PruneBackups(ctx context.Context, backup string, keep int) (kvstore.BackupInfo, error) {
 	return n.requestIncrementalBackup(ctx, backup, wire.OnlyPrune+strconv.Itoa(keep))
 }
@@ -131,8 +131,10 @@ func (n Node) streamProgress(ctx context.Context, q wire.Request, yield func(kvs
 	}
 }
 
-// runLongOperation sends q and polls the node until the operation ends, leaving the last reply in p. Whenever p
-// holds progress, it calls onProgress, if not nil, with the reply's error. It stops if onProgress returns false.
+// runLongOperation starts the operation q and polls the node until it ends. Each reply overwrites p.
+//
+// If onProgress is not nil, it is called after each progress report, with any error that the report carries. It can
+// return false to cancel the operation.
 func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Reply, onProgress func(error) bool) error {
 	t, r, err := n.beginTask(ctx)
 	if err != nil {

@@ -57,9 +57,9 @@ func (r countedRequest) compare(s countedRequest) int {
 
 // mergeCounters merges two counters.
 //
-// A surviving total must keep its request IDs, or a retried increment would count twice. After a failed Paxos
-// proposal, the other side can wrongly appear to have removed those IDs. The merge therefore restores the
-// Paxos-written IDs of the side whose Paxos-written total survives.
+// A total that survives the merge must keep its request IDs, or a retried increment would count twice. After a
+// failed Paxos proposal, the IDs of Paxos writes can wrongly appear to have been removed. So if the total of the
+// Paxos writes is taken from only one of the counters, that counter's IDs are restored too.
 func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext) counter {
 	totals := mergeItems(a.totals, seenA, b.totals, seenB)
 	requests, droppedA, droppedB := mergeByDots(a.requests, seenA, b.requests, seenB)
@@ -81,7 +81,7 @@ func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext)
 // value returns the counter's value.
 func (c *counter) value() int128 { return c.valueWithoutDuplicates(c.duplicateRequests()) }
 
-// valueWithoutDuplicates returns the sum of the totals minus the deltas of the given duplicate requests.
+// valueWithoutDuplicates returns the counter's value, corrected for the given increments that were counted twice.
 func (c *counter) valueWithoutDuplicates(duplicates []duplicateRequest) int128 {
 	var sum int128
 	for _, t := range c.totals {
@@ -193,7 +193,8 @@ func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded fun
 // addInSeparateTotal starts another running total for d's actor, because adding delta to the existing total would
 // overflow. The counter as a whole may still fit in an int64, if other totals have the opposite sign.
 //
-// Unlike add, it leaves double-counted increments for reads to subtract.
+// Unlike add, it does not correct the totals for requests that were counted twice. Reads still subtract those
+// duplicates.
 func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, requestID string) counter {
 	next := counter{requests: c.requests}
 	n := delta

@@ -12,6 +12,10 @@ import (
 // These constants define the encodings. Integers are big-endian, except varints, which have minimal length. Lists
 // are in strictly ascending order. Each value therefore has exactly one encoding.
 //
+// In the layouts below, "|" separates fields, and a number after a field is its size in bytes. "each" repeats a
+// field as often as the preceding count says. "store" is a counter, set, register or map, depending on the kind.
+// The indented lines give the arguments for each value of the action byte.
+//
 //	state     0xf5 "crdt" | format 1 = 0x01 | kind 1 | uvarint length | context | actors | store
 //	context   as vclock writes a history
 //	actors    uvarint count | actor 8 each: those of the store's dots
@@ -117,8 +121,8 @@ func (w *writer) collectActor(d vclock.Dot) {
 	}
 }
 
-// writeHeader writes a state's magic prefix, kind, causal context and actor list, and reserves capacity for its
-// content.
+// writeHeader writes a state's magic prefix, kind, causal context and actor list. It also grows the buffer to the
+// estimated size of the whole state.
 func (w *writer) writeHeader(k Kind, h vclock.History) {
 	const headBytes = len(magic) + 2 + 2*countBytes
 	var buf [128]byte

@@ -53,7 +53,7 @@ var (
 //
 // States are immutable. A result may share memory with the states that it was computed from.
 //
-// Invariant: the context contains every dot of the store.
+// Invariant: the causal context includes the dot of every item that the state holds.
 type State struct {
 	kind    Kind
 	context vclock.History
@@ -82,8 +82,9 @@ func (s State) Merge(t State) (State, error) { return s.merge(t, false) }
 // MergeSibling is like Merge, but for concurrent versions (siblings) of a key that may have been written through
 // Paxos.
 //
-// If one sibling builds on a failed Paxos proposal, each sibling can appear to have overwritten the other. Merge
-// would drop the data of both. MergeSibling keeps the data with the later ballot.
+// A sibling that builds on a failed Paxos proposal holds data that later Paxos writes never saw. Version vectors
+// cannot express that, because all Paxos writes share one entry. Each sibling can then appear to have overwritten
+// the other, and Merge would drop the data of both. MergeSibling keeps the data with the later ballot.
 //
 // With more than two siblings, the result may depend on the merge order.
 func (s State) MergeSibling(t State) (State, error) { return s.merge(t, true) }
@@ -180,12 +181,14 @@ func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeC
 	return merged, droppedA, droppedB
 }
 
-// itemsOfLaterBallot resolves a merge in which each side appears to have removed the items that the other side
-// wrote through Paxos. It returns the items of the side with the later ballot, because that side has seen every
-// chosen write. It returns nil if there is no such conflict.
+// itemsOfLaterBallot returns the items that a merge of siblings must restore, or nil if there are none. a and b are
+// the items from Paxos writes that the merge has dropped from each sibling.
 //
-// The conflict arises when a non-Paxos write builds on a failed proposal. Later Paxos writes lack that proposal's
-// items, yet appear to have seen them, because all Paxos writes share one version vector entry.
+// If both siblings lost items, each appears to have overwritten the other. The sibling with the later ballot then
+// gets its items back, because it has seen every chosen write.
+//
+// This happens when a non-Paxos write builds on a failed proposal. Later Paxos writes lack that proposal's items,
+// yet appear to have seen them, because all Paxos writes share one version vector entry.
 func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
 	if !seenA.mayHaveLosingBallots || len(a) == 0 || len(b) == 0 {
 		return nil
@@ -196,7 +199,8 @@ func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB
 	return b
 }
 
-// lastPaxosBallot returns the timestamp up to which the causal context s includes Paxos writes.
+// lastPaxosBallot returns the timestamp of the newest Paxos write that s has seen. If the version vector has no
+// entry for Paxos writes, it returns the timestamp of s.Floor, which is an upper bound.
 func lastPaxosBallot(s mergeContext) uint64 {
 	for _, d := range s.V {
 		if d.Strong() {

@@ -140,7 +140,7 @@ func (c *Cluster) queueingDelay(l transport.Link, bytes int) time.Duration {
 	defer c.queues.Unlock()
 	free := max(c.queues.busyUntil[link.Name], c.Now()) + time.Duration(bytes)*time.Second/time.Duration(link.BytesPerSecond)
 	c.queues.busyUntil[link.Name] = free
-	// Round the delay down to a multiple of the number of links. Any other delay would undo tieBreakingDelay, which
-	// keeps two links from delivering at the same instant.
+	// With n links, round the delay down to a multiple of n nanoseconds. That preserves the arrival time modulo n,
+	// which tieBreakingDelay makes different for each link so that no two links deliver at the same instant.
 	return (free - c.Now()).Truncate(time.Duration(len(c.nodes) * len(c.nodes)))
 }

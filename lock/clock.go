@@ -19,7 +19,7 @@ type clockReading struct{ monotonic, wall time.Time }
 
 func readClocks() clockReading { return clockReading{run.Now(), wallClock()} }
 
-// age returns the time since the reading, according to whichever clock has advanced further.
+// age returns the time since the reading, by the monotonic clock or the wall clock, whichever has advanced further.
 func (r clockReading) age() time.Duration {
 	return max(run.Since(r.monotonic), wallClock().Sub(r.wall))
 }

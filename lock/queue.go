@@ -18,9 +18,10 @@ import (
 const (
 	// maxQueued limits the number of entries in a queue. Further waiters join the overflow queue.
 	maxQueued = 128
-	// nearlyFullLength is the queue length at which a waiter assumes that later callers have been sent to the
-	// overflow queue. It is below maxQueued because a waiter does not see every change of the length. It is above
-	// segmentSize so that only the front queue can reach it.
+	// A waiter that sees nearlyFullLength entries assumes that its queue has overflowed. It cannot wait to see
+	// maxQueued entries, because it misses some changes of the length.
+	//
+	// The segments of the overflow queue must never look nearly full, so the value is above segmentSize.
 	nearlyFullLength = maxQueued * 3 / 4
 	// minQueueTTL and maxQueueTTL limit the TTL of a queue, which is how long dead waiters delay the others.
 	minQueueTTL = time.Second
@@ -70,8 +71,8 @@ type queue struct {
 	listed bool
 	// mayBeListed is set once a write may have added this waiter's entry, which leave must then remove.
 	mayBeListed bool
-	// renewedAt is when this waiter last tried to renew the queue's TTL, or when the previous first waiter renewed
-	// it on leaving.
+	// renewedAt is when this waiter last tried to renew the queue's TTL. Reaching the head of the queue counts as a
+	// renewal, because the waiter ahead renews the TTL as it leaves.
 	renewedAt time.Time
 
 	// mayHaveOverflow is set if this queue may have filled up, sending later waiters to the overflow queue. This
@@ -79,8 +80,10 @@ type queue struct {
 	mayHaveOverflow bool
 }
 
-// queueFlags holds the flags in the header line of a stored queue. They inform the queue's own waiters, and the
-// first waiter of the queue behind it. The flags serving and rebuilt are never cleared.
+// queueFlags holds the flags in the header line of a stored queue. The flags serving and rebuilt are never cleared.
+//
+// A lock with many waiters has a chain of queues. A queue's flags are read by its own waiters, and by the first
+// waiter of the next queue in the chain.
 type queueFlags struct {
 	// A lock with many waiters has a chain of queues. serving means that all queues ahead of this one are empty, so
 	// its first waiter may take the lock.
@@ -88,8 +91,9 @@ type queueFlags struct {
 	// rebuilt means that the queue has been purged of dead waiters: its entries were dropped, and the live waiters
 	// had to rejoin.
 	rebuilt bool
-	// overloadedUntil is the time, in Unix milliseconds, until which the queue counts as overloaded. Meanwhile,
-	// waiters far from the head leave early. A waiter sets it on timing out just before its turn.
+	// overloadedUntil is the time, in Unix milliseconds, until which the queue counts as too long. A waiter sets it
+	// if it has advanced from far back, but times out near the head. To shorten the queue, waiters that are still
+	// far back then give up their places shortly before their deadlines.
 	overloadedUntil int64
 }
 
@@ -136,7 +140,8 @@ func (q *queue) updatePosition(it kvstore.Item) {
 	if !isQueue(it) {
 		it = kvstore.Item{}
 	}
-	// Every waiter runs this for every change, so search for the waiter's line instead of decoding all entries.
+	// Search the encoded queue for this waiter's entry. Decoding all entries would be expensive, because every
+	// waiter gets here whenever the queue changes.
 	offset := -1
 	if len(it.Value) > 0 {
 		offset = bytes.Index(it.Value, q.self.appendLine(nil))
@@ -178,8 +183,8 @@ func countEntriesAhead(entries []queueEntry, ticket uint64) int {
 	return n
 }
 
-// withReadTimeout returns a context that limits one Get to cleanupTimeout. A *kvstore.DB enforces the context's
-// deadline itself, so in that case no timer is allocated.
+// withReadTimeout returns a context with the timeout for one read of the queue. If the store is a *kvstore.DB,
+// which enforces deadlines itself, the context needs no timer.
 func (q *queue) withReadTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, embedded := q.lock.kv.(*kvstore.DB); !embedded {
 		return context.WithTimeout(ctx, cleanupTimeout)

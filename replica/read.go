@@ -140,9 +140,11 @@ func (r *Read) Disputed() (valueMayBeDeleted bool) {
 	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueAtGCHorizon(r.Horizon())
 }
 
-// SpansRound reports whether a "not found" result is unreliable because the owners replied with different tombstone
-// GC horizons. Different horizons suggest that GC advanced during the read, so the key may have been written,
-// deleted and purged between two replies.
+// SpansRound reports whether a "not found" result is unreliable because tombstone GC may have run during the read.
+// The sign of that is that the owners replied with different GC horizons.
+//
+// Such replies only appear to agree. One may be from before the key was written, and another from after it was
+// deleted and purged.
 func (r *Read) SpansRound() (gcAdvancedDuringRead bool) {
 	if r.merged.Found() {
 		return false

@@ -9,13 +9,12 @@ import (
 )
 
 // AppendDelta appends to b the difference between r and base, which must have the same number of partitions. Owners
-// are compared by ID. Numbers are varints. Nodes and partitions are encoded as in AppendBinary. The encoding is,
-// with sizes in bytes:
-//
-//	epoch | n 1 | owners of a partition 1
-//	| per node of base that is gone or changed: its index + 1 | 0
-//	| per node that is new or changed: 1, node | 0
-//	| per partition that differs: how many equal ones it follows, partition
+// are compared by ID. Nodes and partitions are encoded as in AppendBinary. The delta consists of:
+//   - The epoch, as a varint.
+//   - The number of replicas per data centre and the number of owners per partition, in one byte each.
+//   - For each node of base that is gone or changed, its index plus one, as a varint. A zero ends the list.
+//   - For each new or changed node, the byte 1 and then the node. A zero ends the list.
+//   - For each changed partition, a varint that says how many unchanged partitions to skip, and then the partition.
 func (r *Ring) AppendDelta(b []byte, base *Ring) []byte {
 	b = append(binary.AppendUvarint(b, r.epoch), byte(r.n), byte(r.r))
 	index := r.mapNodeIndexes(base)

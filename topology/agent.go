@@ -118,9 +118,9 @@ type Agent struct {
 	acceptor acceptor
 	// dirty is set if the acceptor or fenced field has changed and must be persisted.
 	dirty bool
-	// fenced is set while this node blocks reads and writes to keep the cluster empty for a joining node. The block
-	// starts when this node promises the join's Paxos ballot, and ends when the next epoch is decided. The flag is
-	// persisted.
+	// fenced is set while this node blocks reads and writes for a join. A node can join without copying data if the
+	// cluster has none yet, so nothing may be written meanwhile. The block starts when this node promises the
+	// join's Paxos ballot, and ends when the next epoch is decided. The flag is persisted.
 	fenced bool
 	// fenceDeadline limits how long a pending join may block this node's reads and writes. At the deadline, this
 	// node proposes the next epoch itself, because any new epoch ends the block.
@@ -141,8 +141,9 @@ type Agent struct {
 	joiners []joiner
 	// replacements are the nodes that have asked to replace members that are gone.
 	replacements []joiner
-	// hasData is set if new nodes must join without partitions and receive them later by rebalancing. That is the
-	// case once some member is known to have data, or a node has asked to join as a standby.
+	// hasData is set once the cluster must be treated as holding data. New nodes then join without partitions, and
+	// receive them later by rebalancing. Even an empty cluster is treated that way after a membership change that
+	// may move data, or after a node has asked to join as a standby.
 	hasData bool
 	// proposal is the pending epoch that was passed to Propose, or nil.
 	proposal   *Epoch
@@ -195,8 +196,8 @@ func (a *Agent) Current() *Epoch {
 	return a.chain[len(a.chain)-1]
 }
 
-// Chain returns the stored epochs with numbers above afterEpoch. Older epochs may be missing: after the first
-// membership change that may move data, the agent keeps only the newest (see [Epoch.Movable]).
+// Chain returns the stored epochs with numbers above afterEpoch. Older epochs may be missing, because the agent
+// discards them whenever it learns a self-contained epoch (see [Epoch.Movable]).
 func (a *Agent) Chain(afterEpoch uint64) []*Epoch {
 	return slices.DeleteFunc(slices.Clone(a.chain), func(e *Epoch) bool { return e.Number <= afterEpoch })
 }
@@ -551,9 +552,9 @@ const (
 	// grows up to maxBatchDelay.
 	batchDelay    = 20 * time.Millisecond
 	maxBatchDelay = time.Second
-	// fenceTimeout is how long a member blocks reads and writes while a node joins an empty cluster. After that,
-	// the member proposes the next epoch itself to end the block. In a large or slow cluster the timeout grows up
-	// to maxFenceTimeout.
+	// While a node joins a cluster that has no data yet, the members block reads and writes, so that there is
+	// nothing to copy. After fenceTimeout, a member ends the block by proposing the next epoch itself. In a large
+	// or slow cluster the timeout grows up to maxFenceTimeout.
 	fenceTimeout    = 2 * time.Second
 	maxFenceTimeout = 16 * time.Second
 	// maxClientWaitForJoin is the longest timeout for a node's join while that join is blocking a client's read or
@@ -604,8 +605,8 @@ func (a *Agent) joinFenceTimeout() time.Duration {
 		limit = maxClientWaitForJoin
 	}
 	for i := max(len(a.chain)-failedJoinWindow, 1); i < len(a.chain); i++ {
-		// A join that times out produces an epoch with the same members as its predecessor. Double the timeout for
-		// each such epoch.
+		// Double the wait for each recent join that timed out. The members abandon such a join by agreeing on an
+		// epoch that leaves the membership unchanged.
 		if slices.Equal(a.chain[i].Members, a.chain[i-1].Members) {
 			wait *= 2
 		}

@@ -91,8 +91,8 @@ type epochEncodingCache struct {
 	full, delta []byte
 }
 
-// buildMessage returns a message that carries the newest epoch e to a node that is at peerEpoch. It uses the delta
-// if possible.
+// buildMessage returns a message that carries the newest epoch e to a node that is at peerEpoch. If possible, the
+// message contains only the changes since peerEpoch.
 func (n *epochEncodingCache) buildMessage(e *Epoch, peerEpoch uint64) *message {
 	if n.full == nil {
 		n.full, _ = e.AppendBinary(nil)

@@ -112,8 +112,11 @@ func (c *streamConn) setNetConn(nc net.Conn) error {
 	return nil
 }
 
-// connect dials addr and runs the handshake. Peers of version 0.2 do not trim whitespace from the cluster key or
-// token. If such a peer refuses the secret, connect redials with each common kind of trailing whitespace.
+// connect dials addr and runs the handshake.
+//
+// This side trims whitespace from the cluster key or token, but a peer of version 0.2 does not, so its copy may end
+// in a newline, for example. If such a peer refuses the secret, connect redials with each common kind of trailing
+// whitespace appended.
 func (c *streamConn) connect(addr string) (net.Conn, error) {
 	var refusal error
 	for _, variant := range whitespaceVariants(c.e.cfg.credential()) {

@@ -51,7 +51,8 @@ func (id Identity) withDefaultVersions() Identity {
 	return id
 }
 
-// identityFor returns the identity that this endpoint presents to the given peer.
+// identityFor returns the identity that this endpoint presents to the given peer. It omits the cluster ID if
+// Config.Incognito says to hide the ID from that peer.
 func (c *Config) identityFor(other Identity) Identity {
 	id := c.Identity().withDefaultVersions()
 	if c.Incognito != nil && c.Incognito(other) {

@@ -11,8 +11,9 @@ import (
 // connection is closed if it stays silent after the probe has opened.
 
 const (
-	// A connection is pinged once it has received nothing for pingAfterSilence plus probeRoundTrips round trips. A
-	// node answers even a long poll within that time, so a pending long poll causes no pings.
+	// A connection is pinged once it has received nothing for pingAfterSilence plus probeRoundTrips round trips.
+	//
+	// Clients wait for changes with long polls. A node answers those sooner than this, so they cause no pings.
 	pingAfterSilence = 1100 * time.Millisecond
 	// Checks of a silent connection are spaced by probeInterval plus probeRoundTrips round trips. That gives TCP
 	// time to retransmit a lost packet.

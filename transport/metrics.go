@@ -68,8 +68,8 @@ func (s Metrics) String() string {
 // byteCounters counts the bytes on a peer's connections, after compression and including frame headers.
 type byteCounters struct{ sent, received atomic.Uint64 }
 
-// byteCountersFor returns the peer's counters if h handles an outbound connection of a Mux, and new counters
-// otherwise.
+// byteCountersFor returns the traffic counters for the connection that h handles. Only the outbound connections of
+// a Mux count towards Peer.Bytes, so any other connection gets separate counters.
 func byteCountersFor(h Handler) *byteCounters {
 	if l, ok := h.(*peerConn); ok {
 		return l.p.volume

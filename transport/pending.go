@@ -29,8 +29,8 @@ type Completion interface {
 //
 // The goroutine that changes a slot from an ID to slotLocked owns the call and must complete it.
 //
-// Most peers of a large cluster get few calls. Blocks of slots are therefore allocated on demand, and while the
-// first block is idle, IDs skip the unallocated blocks.
+// Most peers of a large cluster get few calls, so slots are allocated on demand, in blocks. If the first block is
+// empty, a call wraps around to it early instead of allocating another block.
 type callRing struct {
 	size   uint64 // number of slots; a power of two
 	blocks []atomic.Pointer[slotBlock]
@@ -83,11 +83,11 @@ func (r *callRing) slot(id uint64) *callSlot {
 	return nil
 }
 
-// ensureSlot returns an ID and a slot for a call whose tentative ID maps to an unallocated block of slots. To save
-// memory, it prefers a new ID that maps to the first block. Otherwise it allocates the missing block.
+// ensureSlot finds a slot for a new call when the slot for id has not been allocated yet. It either allocates a
+// block of slots, or saves that memory by giving the call a later ID, whose slot is at the start of the ring.
 func (r *callRing) ensureSlot(id uint64, firstProbe bool) (callID uint64, slot *callSlot) {
-	// Save memory by reusing the first block of slots if it looks empty. Try that only once per call: the block may
-	// really be full, because the scan for timeouts briefly clears its used flag.
+	// Wrap around to the first block of slots if it is marked unused. The scan for timeouts briefly marks even a
+	// full block as unused. So wrap only once per call, or the call could spend all its attempts on a full block.
 	if firstProbe && !r.used[0].Load() {
 		id = r.next.Add(r.size - id%r.size)
 	}
@@ -215,9 +215,9 @@ func (r *callRing) isIdle() bool {
 }
 
 const (
-	// Each roundTripPerRing of round-trip time allows a peer one more ring of pending calls. A distant peer needs
-	// more calls in flight for the same throughput. A nearby peer keeps a low limit, so that few calls get stuck if
-	// it hangs.
+	// roundTripPerRing scales the limit on a peer's pending calls with its distance. The peer may use
+	// 1+RTT/roundTripPerRing callRings, up to a fixed maximum. A distant peer needs more calls in flight for the
+	// same throughput. A nearby peer keeps a low limit, so that few calls get stuck if it hangs.
 	roundTripPerRing = 20 * time.Millisecond
 	ringBits         = 2
 	// The top ringBits bits of a call ID say which callRing holds the call. Shifting by ringShift extracts them.

@@ -78,8 +78,9 @@ func (m *Mirror[T]) isLive(e *entry[T]) bool {
 
 // hasExpired reports whether a value's expiry time has passed.
 //
-// It guards against a fast local clock. If the watch shows that the value still existed maxClockSkew after that
-// time, the value counts as live until the watch reports its expiry.
+// The watch should report an expiry within maxClockSkew. If the mirror has caught up beyond that point and still
+// has the value, the local clock is assumed to be fast. The value then stays live until the watch reports its
+// expiry.
 func (m *Mirror[T]) hasExpired(expires time.Duration) bool {
 	asOf := m.asOf.Load()
 	return m.clock.now() >= expires && (asOf == nil || *asOf-maxClockSkew < expires)
@@ -252,8 +253,8 @@ func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
 	return errors.New("typed: the watch has ended without an error")
 }
 
-// markCaughtUp records that the mirror reflects all writes up to asOf. It does nothing if the machine has been
-// suspended since then, because the mirror's age would omit the time asleep.
+// markCaughtUp records that the mirror reflects all writes up to asOf. It does nothing if the machine may have been
+// suspended since then. The monotonic clock stops during a suspension, so asOf would seem more recent than it is.
 func (m *Mirror[T]) markCaughtUp(asOf time.Time) {
 	at, ok := m.clock.fromMonotonic(asOf.Sub(m.began))
 	if !ok {
@@ -266,8 +267,8 @@ func (m *Mirror[T]) markCaughtUp(asOf time.Time) {
 	}
 }
 
-// warnOfBadValue logs that a value has become unusable, since readers just see an old value or none. It omits the
-// codec's error, which may quote the value.
+// warnOfBadValue logs that a value cannot be decoded or has a conflict. The problem could otherwise go unnoticed,
+// because readers just see an old value or none. The warning omits the codec's error, which may quote the value.
 func (m *Mirror[T]) warnOfBadValue(e *Event[T]) {
 	m.mu.Lock()
 	known := m.mu.bad[e.Name()] != nil

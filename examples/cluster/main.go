@@ -118,8 +118,8 @@ func run(args []string, out, errs *os.File) int {
 	status := 0
 	switch {
 	case ctx.Err() != nil && (err != nil || !s.play):
-		// Ctrl-C has cut the demo short. With -play, Ctrl-C is the normal way to finish, and counts as an
-		// interruption only if a step failed.
+		// Ctrl-C has cut the demo short. A -play session normally ends with Ctrl-C, so it gets here only if a step
+		// also failed.
 		err = errInterrupted
 		status = exitInterrupted
 		fmt.Fprintln(errs, "cluster:", err)

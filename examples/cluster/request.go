@@ -86,8 +86,8 @@ func (t *demoRun) mayRetry(began time.Time, attempts int) bool {
 	case t.changesMembers():
 		return time.Since(began) < retryTimeout
 	}
-	// The default demo kills one node, and the client takes a moment to notice. A call from before then may have
-	// gone to the dead node, and gets one retry.
+	// The default demo kills one node. A call that began before the client could notice the kill may have gone to
+	// the dead node, and gets one retry.
 	killed := t.killed.Load()
 	return attempts == 1 && killed != nil && began.Before(killed.Add(killDetectionTime))
 }
