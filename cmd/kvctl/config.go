@@ -28,7 +28,8 @@ type config struct {
 	http, redis, redisAdvertise string
 	maxConnections              int
 	tls                         tlsFiles
-	// currentTLS returns the TLS config from the current files. It is nil if TLS is disabled.
+	// currentTLS returns a TLS config that reflects any changes to the certificate, key and CA files. The field is
+	// nil if TLS is disabled.
 	currentTLS func() *tls.Config
 	clientCA   string
 	grants     grantsFile
@@ -168,8 +169,9 @@ func (c *config) load(flags *pflag.FlagSet) (err error) {
 	return c.loadGrants()
 }
 
-// gatewayTokens returns the token and second token that the HTTP and Redis ports accept. Without client credentials
-// it returns the admin tokens, so that these ports are not left open.
+// gatewayTokens returns the tokens that the HTTP and Redis ports accept. There are two, so that a token can be
+// rotated. If no client token or client CA is configured, it returns the admin tokens, so that these ports are not
+// left open.
 func (c *config) gatewayTokens() [2]string {
 	o := &c.node
 	if c.clientCA != "" || o.ClientToken != "" {

@@ -84,11 +84,12 @@ func (j *job) forwardSignal(s os.Signal) {
 
 func (j *job) stop() { j.processes.stop() }
 
-// stopWatchdog stops the watchdog and reports whether it had already begun to stop the job.
+// stopWatchdog kills the watchdog process. It reports whether the watchdog had already begun to terminate the job.
 func (j *job) stopWatchdog() (wasStopped bool) { return j.watchdog != nil && j.watchdog.stop() }
 
 // jobProcesses identifies the processes that kvctl or its watchdog must stop. If the job shares kvctl's process
-// group, these are the command and all processes in the group that inherited its environment variable.
+// group, these are the command and all processes in the group that inherited Variable, the environment entry with
+// the lock's token.
 type jobProcesses struct {
 	Command, Group int
 	Variable       string

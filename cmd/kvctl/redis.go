@@ -27,7 +27,8 @@ Keys that cannot be copied are summarized by reason, and the exit code is then 1
 
 	copyCaveat = "a copy is not a snapshot, and does not carry deletes; stop the writers before the last run"
 
-	// copyHeapBytes is the soft memory limit of a copy. Without it, one very large set would double the heap.
+	// copyHeapBytes is Go's soft memory limit while kvctl copies keys to or from Redis. Without it, the garbage
+	// collector would let the heap grow to twice the memory that one very large set needs.
 	copyHeapBytes = 128 << 20
 )
 

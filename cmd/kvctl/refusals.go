@@ -24,13 +24,14 @@ var reasonDetails = regexp.MustCompile(`"(\\.|[^"\\])*"|'(\\[^']*|.)'|\d+`)
 // A refusalReport groups refused records by reason, so that its output stays short however many there are.
 type refusalReport struct {
 	summaries []*refusalSummary
-	// last is the summary of the most recent refusal.
+	// last caches the summary that add used most recently, to avoid a search when a reason repeats.
 	last *refusalSummary
 }
 
 // A refusalSummary describes the records that were refused for one reason.
 type refusalSummary struct {
-	// Reason is the reason of the first record, and pattern is that reason without its details.
+	// Reason is the message with which the first of these records was refused. pattern is Reason without its quoted
+	// text and numbers. Refusals with the same pattern share a summary.
 	Reason  string `json:"reason"`
 	pattern string
 	Count   int `json:"refused"`
@@ -40,8 +41,8 @@ type refusalSummary struct {
 	printed int
 }
 
-// add counts a refusal under its reason. If the record is from a file and is among the first maxExamples with that
-// reason, add also prints the refusal immediately.
+// add counts a refused record under its reason. The first maxExamples records for each reason serve as examples. If
+// an example comes from a file, add also prints it immediately.
 func (p *refusalReport) add(out *output, r *records.Refusal) {
 	if p.last == nil || p.last.Reason != r.Reason {
 		p.last = p.summaryFor(r.Reason)

@@ -259,7 +259,8 @@ func printUsageSummary(out *output, u *report.Usage, listedLargest bool) {
 	printReportOmissions(out, u.Scope)
 }
 
-// A usageProgressBar shows the progress of an exact count: as a bar on a terminal, and elsewhere as occasional notes.
+// A usageProgressBar shows the progress of 'kvctl usage --exact': as a bar on a terminal, and elsewhere as
+// occasional notes.
 type usageProgressBar struct {
 	out   *output
 	drawn bool

@@ -99,7 +99,8 @@ type server struct {
 	redis  atomic.Pointer[resp.Server]
 	id     string
 	listen string
-	// addrs holds the node ID and the addresses that are printed at startup, keyed by flag name.
+	// addrs is printed at startup. It maps "listen", "http" and "redis" to the addresses of those ports, and "node"
+	// to the node ID.
 	addrs jsonObject
 }
 
@@ -247,9 +248,10 @@ func (s *server) logConsoleURL() {
 	}
 }
 
-// handleNodeInfo serves the node's ID and listen address. It requires no token, so that kvctl need not send its
-// token to an unknown port. If the other HTTP endpoints require a client certificate, so does this endpoint: unlike
-// a token, a certificate is safe to present to any port.
+// handleNodeInfo serves the node's ID and listen address, which kvctl requests when it probes an unknown port.
+//
+// It requires no token, because sending a token to an unknown port could leak it. A client certificate is safe to
+// present, so it is required whenever the other HTTP endpoints require it.
 func (s *server) handleNodeInfo(w http.ResponseWriter, r *http.Request) {
 	guard := web.Authenticator{Authorizer: bridge.JudgeOf(s.db), Authenticated: true, RequireCertificate: s.config.requiresClientCert()}
 	if _, admitted := guard.AuthenticateOrReject(w, r); !admitted {

@@ -37,8 +37,8 @@ func (c *conn) authenticateAs(caller bridge.Caller) bool {
 	}
 	before := c.caller.Swap(&caller)
 	if !caller.Admitted() {
-		// The credentials were revoked during the swap. Restore the previous identity, because
-		// disconnectRevokedLoop may already have checked this connection and left it open.
+		// The credentials were revoked after the first check. Restore the previous identity, because
+		// disconnectRevokedLoop may have checked this connection before its identity changed, and left it open.
 		c.caller.Store(before)
 		return false
 	}

@@ -36,7 +36,7 @@ type memoryBudget struct {
 // A budgetShare records how much of the memory budget one connection uses.
 type budgetShare struct {
 	closeConn func()
-	// tracked is set while the share counts towards the budget.
+	// tracked is set while the connection's memory counts towards the budget (see untrackedBytes).
 	tracked atomic.Bool
 	// The remaining fields are guarded by memoryBudget.mu.
 	bytes   int

@@ -9,8 +9,9 @@ import (
 
 // A sendCoalescer batches the messages that concurrent Redis commands send to other nodes.
 //
-// The node batches messages only for goroutines that it wakes itself, not for connections woken by the network
-// poller. Without the coalescer, each command would cost a socket write, a packet and a wake-up of the other node.
+// When the node wakes several waiting callers, it batches the messages that they send next. Redis connections miss
+// that batching, because Go's network poller wakes them instead. Without the coalescer, each command would cost a
+// socket write, a packet and a wake-up of the other node.
 type sendCoalescer struct {
 	// busy counts the connections that are running commands on keys.
 	busy atomic.Int32
@@ -25,9 +26,9 @@ type messageHolder interface {
 	Release()
 }
 
-// beginCommands must be called before running commands, and endCommands before sending their replies. If no other
-// connection is busy, beginCommands returns immediately. Otherwise it delays the node's messages and yields the
-// CPU, so that other connections can add their messages.
+// beginCommands marks a connection as busy. Call it before running commands, and call endCommands before sending
+// their replies. If other connections are busy, beginCommands may hold back the messages to other nodes while it
+// yields the CPU, so that the messages of those connections are sent as one batch.
 func (s *sendCoalescer) beginCommands(node messageHolder) {
 	alone := s.busy.Add(1) == 1
 	if alone {

@@ -72,9 +72,9 @@ func asCounter(v value) (crdt.State, error) {
 	return crdt.State{}.Apply(m, v.Version.Clock().Max())
 }
 
-// initialCountMutation returns the mutation that starts a counter at the number in text. Its request ID prevents
-// double counting if two nodes convert different versions of the same string, for example before and after an
-// EXPIRE.
+// initialCountMutation returns the mutation that starts a counter at the number in text. Two nodes may turn
+// different versions of the same string into a counter, for example before and after an EXPIRE. Their mutations
+// have the same Request ID, so the number counts only once when the counters merge.
 func initialCountMutation(text []byte) (crdt.Mutation, error) {
 	n, err := parseInt(text)
 	return crdt.Mutation{Kind: crdt.CounterKind, Delta: n, Request: "\x00" + string(text)}, err

@@ -96,7 +96,7 @@ func withUnknownOutcome(err error) error {
 	if err == nil {
 		return nil
 	}
-	// kvstore.OutcomeOf returns Unknown for errors that kvstore did not create.
+	// Keep only the text of err. kvstore.OutcomeOf does not recognize the new error, and so returns Unknown.
 	return errors.New(err.Error())
 }
 

@@ -38,7 +38,8 @@ func newMember(m kvstore.MemberStatus, addr string) member {
 	if host == "" || net.ParseIP(host).IsUnspecified() {
 		host, _, _ = splitAddr(m.Addr)
 		if host == "localhost" || net.ParseIP(host).IsLoopback() {
-			// A loopback address means that all members run on this machine.
+			// A loopback address means that all members run on this machine. The client may be elsewhere, so let it
+			// use the host that it connected to.
 			host = ""
 		}
 	}
@@ -99,8 +100,8 @@ type memberTracker struct {
 }
 
 // pollLoop refreshes the slot layout in the background, so that the server can redirect clients when its node
-// leaves. It keeps polling after a membership change, at growing intervals, because a new node starts its Redis
-// server later.
+// leaves. It keeps polling after a membership change, at growing intervals, because a new node may start its Redis
+// server some time after it joins.
 func (m *memberTracker) pollLoop(ctx context.Context) {
 	var epoch uint64
 	var last time.Time
@@ -132,8 +133,8 @@ func (m *memberTracker) pollLoop(ctx context.Context) {
 }
 
 // minBackgroundInterval returns the minimum time between polls that no client requested. Every member polls every
-// other member, so the interval grows with the square of the cluster size, up to a minute. It is zero for a node
-// that is leaving or has just stopped leaving.
+// other member, so the interval grows with the square of the cluster size, up to a minute. It is zero if the local
+// node is not a member, is leaving, or was leaving at the last poll.
 func (m *memberTracker) minBackgroundInterval(v *bridge.View) time.Duration {
 	if v == nil || v.Self < 0 || v.Standing(int(v.Self)).Leaving || m.latest.Load().leaving {
 		return 0

@@ -76,7 +76,8 @@ func (r *request) reserveMultiKeyReply(bytes int) error {
 	}
 	err := r.reserveReply(bytes)
 	if err != nil {
-		// Ask for extra memory, so that the command does not restart for every further key.
+		// The command will wait for neededBytes of memory and then start over. Ask for more than it needs so far,
+		// or it might run out again at each further key.
 		r.neededBytes = min(4*bytes, maxReplyBytes)
 	}
 	return err
@@ -103,7 +104,8 @@ func (r *request) dropReply() {
 	r.releaseExcessReservation()
 }
 
-// valueMemoryClaim returns the context for the command's reads, which charges the values to Server.readBudget.
+// valueMemoryClaim returns the command's reservation in Server.readBudget, creating it if necessary. A Claim is
+// also a context.Context. Pass it to a read, so that the values count towards the budget.
 func (r *request) valueMemoryClaim() *bridge.Claim {
 	if r.claim == nil {
 		r.claim = r.server.readBudget.Claim(r.ctx)

@@ -126,8 +126,8 @@ func execCommand(r *request) error {
 	return runAtomic(r)
 }
 
-// updateAfterCommand updates the transaction state after EXEC or WATCH. It is called for each command that ran outside the
-// pipeline queue or failed before it could run.
+// updateAfterCommand ends the transaction if r is an EXEC, and updates watchFailed if r is a WATCH. It ignores
+// other commands. It is also called for a command that failed before it could run.
 func (t *transaction) updateAfterCommand(r *request) {
 	switch _, refused := errors.AsType[replyError](r.err); {
 	case r.cmd == nil:

@@ -114,8 +114,8 @@ func (p *pendingValue) mutateCRDT(m crdt.Mutation) error {
 	return err
 }
 
-// temporaryDot returns a dot (write ID) for the next change of state. The node later replaces it with the dot of the
-// Paxos ballot.
+// temporaryDot returns a placeholder dot (write ID) for the next mutation of the given CRDT. The node later
+// replaces it with the dot of the Paxos ballot.
 func temporaryDot(state crdt.State) vclock.Dot {
 	return vclock.Dot{Actor: vclock.StrongActor, Stamp: state.Context().Max().Stamp + 1}
 }
@@ -184,7 +184,7 @@ type atomicUpdate struct {
 	key     string
 	step    bridge.Step
 	edit    func(*pendingValue) error
-	// editErr is the result of the last edit.
+	// editErr is the error from the most recent call of edit. It becomes the update's result if nothing is written.
 	editErr error
 }
 
@@ -219,8 +219,9 @@ func (u *atomicUpdate) run(level kvstore.Consistency, change func(kvstore.Item) 
 		case err == nil:
 			return nil
 		case errors.Is(err, errUnchanged):
-			// The last attempt wrote nothing. Even if an earlier attempt took effect, a plain write has since
-			// overwritten it, so the outcome is not in doubt.
+			// The edit failed or changed nothing, so this attempt wrote nothing. outcomeUnknown can be ignored: if
+			// an earlier attempt took effect, a plain write has since overwritten it. Either way, the key holds no
+			// write of this update.
 			return u.editErr
 		case errors.Is(err, kvstore.ErrConflict):
 			outcomeUnknown = outcomeUnknown || kvstore.OutcomeOf(err) == kvstore.Unknown

@@ -220,7 +220,7 @@ func (c *conn) appendPart(r *request, part []byte) {
 	}
 }
 
-// execute calls run under the command's deadline and stores the result in r.err.
+// execute sets up the command's deadline, calls the given function, and stores its error in r.err.
 func (r *request) execute(run func(*request) error) {
 	r.err = r.beginCommand()
 	if r.err == nil {

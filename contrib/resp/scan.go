@@ -53,7 +53,7 @@ func (r *request) parseScanQuery(i int) (scanQuery, error) {
 		case option == "TYPE" && !r.cmd.takesKeys():
 			q.typeName = strings.ToLower(r.upperArg(i + 1))
 			if q.typeName == "map" {
-				// Versions up to 0.6.0 used this name for the type.
+				// Accept "map", which is what versions up to 0.6.0 called a hash.
 				q.typeName = "hash"
 			}
 		case option == "COUNT":
@@ -109,9 +109,9 @@ func (r *request) forEachPage(q scanQuery, typeByte byte, visit func(kvstore.Pag
 		reached = page.Next
 		page.Next = caller.Blur(began, page.Next)
 		if began == from && page.Full && !caller.SeesAll() {
-			// Report no progress, so that this SCAN call continues beyond the node's first page. A client with
-			// restricted access gets imprecise cursors, so its next call might otherwise start on this same page
-			// again.
+			// A client with restricted access gets cursors that are rounded down. If SCAN stopped after this first
+			// page, the client's next call might read the same page again. Pretend that the scan has not advanced,
+			// so that this call reads another page.
 			page.Next = from
 		}
 		if enough, err := visit(page); enough || err != nil || page.Last {
@@ -145,8 +145,8 @@ func (r *request) scanPage(q scanQuery) (found []string, next cursor, err error)
 				bytes += len(it.Key) + entryBytes
 			}
 		}
-		// Count each full page towards COUNT, however few items it holds. The node has also examined deleted keys
-		// and keys without the pattern's prefix, which appear in no page.
+		// Full means that the node reached its read limit for the page. Count that work towards COUNT even if the
+		// page has few items, because the node also read deleted keys and keys without the pattern's prefix.
 		if page.Full {
 			work -= minLaterPageCount
 		}

@@ -117,9 +117,9 @@ func (r *request) runScriptCommand(args [][]byte) (any, error) {
 	return reply, nil
 }
 
-// stopAsUnsupported returns an error that aborts a script, and discards its writes, when it calls an unsupported
-// command. An ordinary Lua error would be unsafe: a script that caught it would diverge from Redis, and any other
-// script would commit only part of its writes.
+// stopAsUnsupported returns the error for a script that calls an unsupported command. It aborts the script and
+// discards its writes. An ordinary Lua error would be unsafe. If the script caught it, the script would behave
+// differently than in Redis. If not, only part of the script's writes would be committed.
 func stopAsUnsupported(why error) error { return script.Stop(strings.TrimPrefix(why.Error(), "ERR ")) }
 
 // cutReply decodes the first reply in b, which this server encoded. Scripts see RESP3 replies as their RESP2
@@ -141,7 +141,7 @@ func cutReply(b []byte) (reply any, rest []byte) {
 		return string(rest[:n]), rest[n+2:]
 	default:
 		if b[0] == '%' {
-			// The length of a map counts pairs.
+			// A map with n entries has 2n elements: a key and a value for each entry.
 			n *= 2
 		}
 		all := make([]any, n)
@@ -152,8 +152,8 @@ func cutReply(b []byte) (reply any, rest []byte) {
 	}
 }
 
-// appendScriptReply appends a script's result to the reply. An error result is treated like any other reply, because the
-// script's writes are kept.
+// appendScriptReply appends a script's result to the reply. A script.Error is appended too, rather than returned,
+// because returning an error would discard the script's writes.
 func (r *request) appendScriptReply(reply any) error {
 	switch v := reply.(type) {
 	case script.Status:
@@ -190,7 +190,8 @@ func (r *request) appendNumberReply(typeByte byte, text string) {
 	}
 }
 
-// appendScriptCollection appends a RESP3 collection with n entries, or an array in RESP2.
+// appendScriptCollection appends the elements of a script's array, set or map to the reply. n is the number of
+// elements or, for a map, of key-value pairs. A RESP2 client always gets a flat array.
 func (r *request) appendScriptCollection(typeByte byte, n int, all []any) {
 	if !r.resp3 {
 		typeByte = '*'

@@ -13,7 +13,8 @@ type setEdits struct {
 	growth int
 }
 
-// recordSetEdit records a mutation of an existing set as a new layer of edits.
+// recordSetEdit records in v.edits the elements that m adds to or removes from an existing set. The set's CRDT
+// state and earlier copies of v are unchanged.
 func (v *value) recordSetEdit(m crdt.Mutation) {
 	var e setEdits
 	if v.edits != nil {

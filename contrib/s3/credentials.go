@@ -32,7 +32,7 @@ func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*cre
 		return nil, invalidf("the bucket needs both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither")
 	case token != "":
 		if _, err := os.ReadFile(string(token)); err != nil {
-			// An empty file is not an error, because the platform may write the token later.
+			// The file must be readable. It may still be empty, because the platform may write the token later.
 			return nil, invalidf("AWS_WEB_IDENTITY_TOKEN_FILE: %v", err)
 		}
 		role := stscreds.NewWebIdentityRoleProvider(sts.NewFromConfig(settings, configureSTS), variable("AWS_ROLE_ARN"), token,
@@ -45,7 +45,8 @@ func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*cre
 	files := findSharedFiles()
 	_, notFound := files.findCredentialsProvider(configureSTS)
 	if _, unreadable := os.ReadFile(files.credentials); notFound != nil && unreadable != nil {
-		// Accept a readable file without credentials, because a sidecar may write them later.
+		// Fail only if the credentials file is also unreadable. If it is readable, a sidecar may add credentials
+		// later.
 		return nil, invalidf("the bucket needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, "+
 			"AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or AWS_SHARED_CREDENTIALS_FILE (%v; %s)", unreadable, withoutSecrets(notFound))
 	}

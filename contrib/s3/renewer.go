@@ -30,7 +30,8 @@ const (
 type credentialRenewer struct {
 	errorPrefix string
 	files       []string
-	// newProvider creates a provider from the current contents of the files.
+	// newProvider creates an AWS SDK provider. It is called again when the contents of any path in files have
+	// changed.
 	newProvider func() aws.CredentialsProvider
 
 	// fileContents holds the contents of the files at the time when source was created.
@@ -39,8 +40,8 @@ type credentialRenewer struct {
 	last         aws.Credentials
 	// renewAt is when the next renewal is due, or zero if none is scheduled.
 	renewAt time.Time
-	// renewing is set from the start of a renewal until its result is received. It keeps a retry from invalidating
-	// credentials that arrived in the background.
+	// renewing is set while a renewal has begun but has not returned credentials. A renewal that timed out may
+	// still fill the cache in the background, so the next attempt must not invalidate the cache again.
 	renewing bool
 }
 
@@ -106,7 +107,7 @@ func (r *credentialRenewer) renew(ctx context.Context) error {
 	r.last = fresh
 	r.renewAt = time.Time{}
 	if fresh.CanExpire {
-		// Renew when a fifth of the remaining lifetime is left.
+		// Renew after four fifths of the time from now until the credentials expire.
 		r.renewAt = fresh.Expires.Add(-time.Until(fresh.Expires) / 5)
 	}
 	return nil

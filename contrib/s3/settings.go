@@ -102,7 +102,7 @@ func trustCABundle(t *http.Transport, settings aws.Config) {
 	}
 	bundle, err := os.ReadFile(name)
 	if err != nil {
-		// loadSettings reports an unreadable bundle.
+		// Ignore the error here, because loadSettings reports it.
 		return
 	}
 	// Ignore the error, because a container image may have no system certificates.

@@ -59,11 +59,12 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]rawFields, error) 
 	case err != nil || n == 0:
 		return nil, err
 	case n > 2 && slices.EqualFunc(cells, l.header, sameName):
-		// Skip a repeated header, as found in concatenated files. This requires three or more cells, because the
-		// row "key,value" could be a real record.
+		// Skip a repeated header, as found in concatenated files. A row with only two cells is kept, because
+		// "key,value" could be a real record.
 		return nil, nil
 	case l.named && n > 2 && isHeaderRow(cells, o):
-		// A concatenated file may switch to different columns, for example in an export with groups.
+		// Switch to the columns of this new header. Concatenated files may have different columns, for example if
+		// only one of them has a key_group column.
 		l.header = cells
 		l.columns = o.fieldsForHeader(cells)
 		l.minCells = n
@@ -112,8 +113,8 @@ func isHeaderRow(cells []string, o *Options) bool {
 	return names[0] != "" && slices.Contains(names, "key") && slices.Contains(names, "value") && len(slices.Compact(names)) == len(cells)
 }
 
-// isMissingPercentMarker reports whether a row looks percent-encoded although its encoding cell is empty, which
-// suggests that the file was truncated there.
+// isMissingPercentMarker reports whether a row looks percent-encoded although its "encoding" cell is empty. At the
+// end of a file, this suggests that the word "percent" was cut off.
 func (f rawFields) isMissingPercentMarker() bool {
 	group, badGroup := url.PathUnescape(f["group"])
 	key, badKey := url.PathUnescape(f["key"])
@@ -125,7 +126,8 @@ func (f rawFields) isMissingPercentMarker() bool {
 	return encoding == percentEncoding && cells == [...]string{f["group"], f["key"], f["value"]}
 }
 
-// hasTruncatedContent reports whether a row of an export contains only the beginning of its value's readable content.
+// hasTruncatedContent reports whether the row's "content" cell was cut short. In an export, that cell repeats a
+// counter, set or map as JSON, so its full text can be computed from the "value" cell.
 func (f rawFields) hasTruncatedContent() bool {
 	value, _ := f.decodeField("value") // An invalid value is reported later.
 	_, whole := describeValue(value, CSV)

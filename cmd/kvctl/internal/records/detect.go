@@ -92,8 +92,8 @@ func delimiterScore(rows []sampleRow) (n int) {
 	return n
 }
 
-// findHeaderRow returns the index of the row that names the key and value columns, or -1. Only titles and comments
-// may precede that row, unless o.Header is set.
+// findHeaderRow returns the index of the row that names the key and value columns, or -1. Unless o.Header is set,
+// it gives up at the first row that looks like data, that is, has several cells and is not a # comment.
 func findHeaderRow(rows []sampleRow, o *Options) int {
 	for i, r := range rows {
 		has := func(field string) bool {
@@ -109,8 +109,8 @@ func findHeaderRow(rows []sampleRow, o *Options) int {
 	return -1
 }
 
-// fieldForColumn returns the record field that a header cell names, or "". A number is a column position, never a
-// name.
+// fieldForColumn returns the record field that a header cell names, or "". A numeric cell names no field, because a
+// number in KeyField or ValueField selects a column by position.
 func (o *Options) fieldForColumn(cell string) string {
 	if _, err := strconv.Atoi(cell); err == nil {
 		return ""

@@ -14,7 +14,8 @@ import (
 // wholeObject is the Options.ValueField that selects the entire JSON object as the value.
 const wholeObject = "."
 
-// ignoredExpiryField is present in the rawFields of a whole object that seems to contain an expiry.
+// ignoredExpiryField is a marker in rawFields that triggers a note to the user. It means that a JSON object has a
+// field such as "ttl", which sets no expiry because the whole object is imported as the value.
 const ignoredExpiryField = "ignored_expiry"
 
 var (
@@ -135,7 +136,7 @@ func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 		}
 	}
 	if printed != nil && f.has("group") && !f.has("key") {
-		// The HTTP gateway omits the key field if the name within the group is empty.
+		// A key in a kvstore.Group may have an empty name, in which case the HTTP gateway omits the "key" field.
 		f["key"] = ""
 	}
 	if printed != nil && r.options.fieldForName("value") == "value" {

@@ -51,9 +51,9 @@ type Options struct {
 	Strict bool
 }
 
-// groupField is the field or column that holds a key's group in exported files. The name "group" is avoided,
-// because an unrelated "group" column in another program's file would change the imported keys. Only a printedItem
-// uses that name.
+// groupField is the field or column that holds a key's group in exported files. It is not called "group", because
+// an unrelated "group" column in another program's file would then change the imported keys. The reader accepts
+// "group" only in JSON from -o json or the HTTP gateway (see printedItem).
 const groupField = "key_group"
 
 // fieldForName returns the record field that a name in the file refers to, or "".
@@ -149,7 +149,7 @@ func (r *Reader) Read() (Record, error) {
 	for len(r.pending) == 0 && t.err == nil {
 		all, err := r.next()
 		if t.err != nil && t.err != io.EOF {
-			// Discard the partial record before a read error.
+			// Reading failed, so discard the record, which may be incomplete.
 			break
 		}
 		var rec Record

@@ -90,9 +90,9 @@ func (f rawFields) decodeKey() (string, error) {
 	return key, nil
 }
 
-// unsupportedEncoding matches the values of the field "encoding" for which a record is refused. These are a
-// truncated "percent", and names such as "base64" or "hex", which do not say whether the key is encoded as well as
-// the value.
+// unsupportedEncoding matches the values of the field "encoding" for which a record is refused. An incomplete word
+// such as "perc", for "percent", suggests that the file was cut off. A name such as "base64" or "hex" is ambiguous,
+// because it does not say whether the key is encoded as well as the value.
 var unsupportedEncoding = regexp.MustCompile(`(?i)^(p|pe|per|perc|perce|percen|b(ase)?-?\d+.*|hex.*|url.*)$`)
 
 // descriptiveEncoding matches the values of the field "encoding" that mean plain text, or that only describe how Redis

@@ -18,7 +18,8 @@ import (
 const (
 	// MaxHashFields limits an imported hash, which takes nearly 1 KB of memory per field to encode.
 	MaxHashFields = 100_000
-	// maxSetMembers is more than the number of members that fit in the largest value of any node.
+	// maxSetMembers limits the members of a set that is read from JSON. No node could store a larger set, whatever
+	// its --max-value-bytes.
 	maxSetMembers = 600_000
 )
 
@@ -42,7 +43,8 @@ func UnsupportedTypeError(name string) error {
 // contentFields lists the fields that may hold the value of a record with a "type" field, in order of precedence.
 var contentFields = []string{"value", "content", "members", "hash"}
 
-// setValue sets the record's value. It builds a counter, set or map if the record has such a type and matching content.
+// setValue sets rec.Value from the record's fields. If the "type" field names a counter, set or map, and the
+// content has the JSON form of that type, the value is an encoded CRDT.
 func (r *Reader) setValue(rec *Record, f rawFields) error {
 	kind := strings.ToLower(strings.TrimSpace(f["type"]))
 	source := "value"
@@ -86,8 +88,9 @@ func (r *Reader) setValue(rec *Record, f rawFields) error {
 // IsEncodedState is like crdt.Encoded, but does not copy a long value.
 func IsEncodedState(value string) bool { return crdt.Encoded([]byte(value[:min(len(value), 16)])) }
 
-// encodeContent returns the encoded state for JSON content of the given type. It returns "" if the type is unknown or
-// the content has another shape, because a file may use the field "type" for its own purposes.
+// encodeContent converts JSON to an encoded CRDT of the given kind: an integer to a counter, an array to a set, or
+// an object to a map. It returns "" if the kind is unknown or does not match the JSON, because a file may use the
+// field "type" for its own purposes.
 func encodeContent(kind, content string) (string, error) {
 	isArray := strings.HasPrefix(content, "[")
 	isObject := strings.HasPrefix(content, "{")
@@ -128,8 +131,8 @@ func encodeJSONSet(array string) (string, error) {
 	return EncodeSet(members)
 }
 
-// encodeJSONHash encodes a JSON object as a map. If hasKinds is set, names may start with their field's kind, as they
-// do in the content of an export.
+// encodeJSONHash encodes a JSON object as a map CRDT. If hasKinds is set, the object's field names may have a type
+// prefix such as "counter:" or "register:", as written by kvctl export.
 func encodeJSONHash(object string, hasKinds bool) (string, error) {
 	fields := map[string]string{}
 	err := forEachJSONElement(object, func(name string, raw []byte) (err error) {
@@ -234,7 +237,7 @@ func describeValue(value string, f Format) (kind, content string) {
 	content = string(text)
 	valueBytes := len(value) * 4 / 3
 	if f != JSONL && state.Kind() != crdt.CounterKind {
-		// The row of an encoded state is always percent-encoded.
+		// An encoded CRDT is binary, so its CSV row is always percent-encoded. Encode the content cell to match.
 		content = escapeCell(strings.ReplaceAll(content, "%", "%25"))
 		valueBytes = len(value) * 3
 	}

@@ -38,7 +38,7 @@ type reader struct {
 	limits Limits
 	chunks chan<- []result
 
-	// results holds what has not been sent to chunks yet.
+	// results buffers records and refusals until flush sends them on the chunks channel.
 	results []result
 	// retry holds the keys that must be read again.
 	retry []key
@@ -193,7 +193,9 @@ func (r *reader) readValues(ctx context.Context, keys []key) error {
 	return nil
 }
 
-// convert adds the result for a key whose value was requested at the given time. It returns any error from Redis.
+// convert turns the replies for k into a record or a refusal, and appends that to r.results. If the value needs
+// more memory than was reserved, it adds k to r.retry instead. The TTL counts from sent, the time of the request.
+// convert returns any error from Redis.
 func (r *reader) convert(ctx context.Context, k key, read *valueRead, sent time.Time) error {
 	const ttlOfMissingKey = -2
 	err := cmp.Or(read.value.Err(), read.ttl.Err())
@@ -220,7 +222,8 @@ func (r *reader) convert(ctx context.Context, k key, read *valueRead, sent time.
 	default:
 		elements, ok := parseStrings(read.collection.text.String())
 		if !ok {
-			// The reply is an error or a redirection, which the library handles only for ordinary commands.
+			// The reply is an error or a cluster redirection, which go-redis does not handle in a raw reply. Repeat
+			// the command and let go-redis parse the reply.
 			elements, err = r.redis.Do(ctx, read.value.Args()...).StringSlice()
 		}
 		if err != nil || len(elements) == 0 {
@@ -259,7 +262,8 @@ func (r *reader) encodeCollection(kind string, elements []string) (string, error
 	return records.EncodeSet(elements)
 }
 
-// handleError handles an error that concerns only the given key, and returns any other error.
+// handleError schedules a retry if err means that k was deleted or changed its type, and refuses k if an ACL
+// forbids reading it. It returns any other error.
 func (r *reader) handleError(k key, err error) error {
 	switch {
 	case err == nil:

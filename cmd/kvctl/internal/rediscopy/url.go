@@ -72,7 +72,7 @@ func ParseURL(text, password string) (Endpoint, error) {
 
 func (e *Endpoint) setCredentials(text string) error {
 	if !strings.Contains(text, ":") && e.Password == "" {
-		// As in redis-cli, a single word is the password.
+		// As in redis-cli, the WORD in redis://WORD@host is the password, not the user.
 		text = ":" + text
 	}
 	user, password, _ := strings.Cut(text, ":")

@@ -48,8 +48,9 @@ type prototype struct {
 	depth int
 }
 
-// A variable is a Lua local variable. Its frame slot holds the value, or an *any if an inner function captures the
-// variable. Captures are only known once the whole block is compiled, so the code checks captured at run time.
+// A variable is a Lua local variable. Its frame slot holds the value, or a pointer to the value if an inner
+// function captures the variable. Captures are known only once the whole block is compiled, so the compiled code
+// reads the captured field at run time.
 type variable struct {
 	name     string
 	slot     int

@@ -30,12 +30,14 @@ type expression struct {
 	literal any
 	// concatEndLine is the last source line of the expression if it is a concatenation.
 	concatEndLine int
-	// endsInFirstZero is set if the expression's last operand is the constant that set scope.firstZero.
+	// endsInFirstZero is set if the expression ends in the function's first constant 0 or -0, which determines the
+	// sign of all later zero constants. See scope.firstZero and asCondition.
 	endsInFirstZero bool
 }
 
-// reloadOperand returns the current value of the local variable v, or the previously evaluated value if v is nil.
-// Lua reads a local operand only when it applies the operator, so a + f() sees a value that f assigns to a.
+// reloadOperand returns an operand's value at the time when its operator is applied. Lua reads a local variable
+// only then, so a + f() sees a value that f assigns to a. If the operand is not a local variable, v is nil and the
+// result is the value that was evaluated earlier.
 func (v *variable) reloadOperand(f *frame, earlier any) any {
 	if v == nil {
 		return earlier
@@ -72,8 +74,9 @@ func (c *compiler) internZeroConstant(e expression) expression {
 	return constant(c.firstZero)
 }
 
-// asCondition records that e is used only for its truth value. Lua stores no constant for a condition, so a zero in
-// that position must not determine the sign of later zeros.
+// asCondition records that e is used only for its truth value. In Lua, the first 0 or -0 in a function's constant
+// table determines the sign of all its zero constants. A zero that is used as a condition never enters that table,
+// so asCondition removes it from c.firstZero.
 func (c *compiler) asCondition(e expression) expression {
 	if e.endsInFirstZero {
 		c.firstZero = nil
@@ -88,7 +91,8 @@ func (c *compiler) compileExpression() expression {
 func (c *compiler) compileExpressionList() (all []expression) {
 	for more := true; more; more = c.accept(",") {
 		all = append(all, c.compileExpression())
-		// Account for the earlier values, which stay on the stack while this expression is evaluated.
+		// The list's earlier values stay on the stack while this expression is evaluated. Count every eight values
+		// as one more level of nesting.
 		all[len(all)-1].height += len(all) / 8
 	}
 	c.checkSyntax(len(all) <= maxListLength, "function or expression too complex")
@@ -471,8 +475,8 @@ func (c *compiler) compileTableConstructor() expression {
 	}, parts...)
 }
 
-// atFieldName reports whether the next tokens are a name and "=". As in Lua, the lookahead gives the name the line
-// number of the token after it.
+// atFieldName reports whether the next tokens are a name and "=". As a side effect, it sets the name's line number
+// to that of the following token, so that line numbers in errors match Lua's.
 func (c *compiler) atFieldName() bool {
 	if c.token.kind != nameToken {
 		return false

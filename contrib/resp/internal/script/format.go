@@ -171,7 +171,7 @@ func (d formatDirective) formatFloat(n float64) string {
 	case !d.hasFlag("#"):
 		return strconv.FormatFloat(n, verb, precision, 64)
 	case verb == 'g':
-		// With the # flag, %g keeps trailing zeros.
+		// C's %#g keeps trailing zeros, but strconv's 'g' drops them. Choose between 'e' and 'f' as %g would.
 		verb = 'e'
 		precision = max(precision, 1) - 1
 		_, after, _ := strings.Cut(strconv.FormatFloat(n, verb, precision, 64), "e")
