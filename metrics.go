@@ -76,8 +76,8 @@ type Metrics struct {
 	// NeedExchange is the number of this node's partitions that are waiting for anti-entropy repair.
 	NeedExchange int
 	// Damages counts how often this node found that it had lost data. Healed counts the partitions recovered from
-	// other owners. Missing counts individual records that were lost without known file corruption, which
-	// anti-entropy restores.
+	// other owners. Missing counts the records that disappeared although no file was known to be corrupt.
+	// Anti-entropy restores such records.
 	Damages, Healed, Missing uint64
 	// Incomplete is the number of partitions whose lost data has not been recovered yet.
 	Incomplete int

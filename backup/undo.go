@@ -46,8 +46,8 @@ type Undone struct {
 // Keys whose value or expiry changed after until are skipped, as are keys that had conflicting values. Keys that
 // already have their earlier value are omitted from the result.
 //
-// A Prefix does not select the groups whose names begin with it. Their changed keys are reported as skipped, and
-// [Archive.UndoKeys] reverts them.
+// A Prefix reverts only keys that are not in a [kvstore.Group]. If a group's name begins with the prefix, the
+// group's changed keys are reported as skipped. Use [Archive.UndoKeys] to revert them.
 //
 // Undo is not atomic. After an error it returns what it has done so far, and it is safe to repeat. It holds the
 // names of the keys in memory.
@@ -60,7 +60,8 @@ func (a *Archive) PlanUndo(ctx context.Context, kv kvstore.KV, since, until time
 	return a.PlanUndoKeys(ctx, kv, since, until, keysFromScanOption(scope))
 }
 
-// UndoKeys is like Undo, but can also select many groups, or a part of one.
+// UndoKeys is like Undo, but has more ways to select keys. It can revert part of a [kvstore.Group], or all groups
+// whose names share a prefix.
 func (a *Archive) UndoKeys(ctx context.Context, kv kvstore.KV, since, until time.Time, keys Keys) ([]Undone, error) {
 	return (&undoOperation{archive: a, kv: kv, since: since, until: until, keys: keys}).run(ctx)
 }
@@ -264,8 +265,9 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 	var condition kvstore.WriteOption = kvstore.IfAbsent
 	unchanged := !after.Found() && !now.Modified.After(u.until)
 	if hasExpired(after) {
-		// The value to undo has expired, and the store may have deleted it automatically. That must not prevent the
-		// undo. Count the key as changed only if it was deleted before the expiry time.
+		// The unwanted value has since expired. A delete from its expiry time onwards may be the store's own
+		// cleanup, and must not prevent the undo. Only a delete between u.until and the expiry time counts as a
+		// later change.
 		unchanged = !now.Modified.After(u.until) || !now.Modified.Before(after.Expires)
 	}
 	if now.Found() {
@@ -304,7 +306,8 @@ func isSameWrite(live, archived kvstore.Item) bool {
 		return false
 	}
 	if n := countConflictingSiblings(archived); n > 0 {
-		// The values cannot be compared, because only the cluster has the user's merge function.
+		// Compare only the number of conflicting values. The cluster may have merged them with the user's merge
+		// function, which the archive does not have.
 		return countConflictingSiblings(live) == n
 	}
 	// Compare the contents too, because equal timestamps do not prove that the key is unchanged. A Touch, or a

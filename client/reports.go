@@ -25,8 +25,8 @@ func (c *Client) SlowCalls(ctx context.Context) (report.List[report.SlowCall], e
 	return decodeJSONReply[report.List[report.SlowCall]](&p, c.requestReport(ctx, &wire.Request{Op: wire.SlowCalls}, &p))
 }
 
-// Usage measures the keys that the client may read. An exact count consists of many requests, and runs for as long
-// as ctx allows. See [example.com/kvstore.DB.Usage].
+// Usage returns the number and size of the keys that the client may read. If o asks for exact figures instead of an
+// estimate, Usage makes many requests, and only ctx limits the total time. See [example.com/kvstore.DB.Usage].
 func (c *Client) Usage(ctx context.Context, o *report.UsageOptions) (report.Usage, error) {
 	return usage.Collect(o, func(query usage.Query) (usage.QueryResult, error) {
 		q := wire.Request{Op: wire.EstimateUsage, Number: query.From, RequestEntry: wire.RequestEntry{Value: []byte(query.Prefix)}}

@@ -5,8 +5,11 @@
 // A state consists of a store and a causal context (Almeida, Shoker and Baquero, "Delta state replicated data
 // types", 2018; without tombstones as in Bieniusa et al., "An optimized conflict-free replicated set", 2012). Each
 // item in the store carries the dot, or unique ID, of the mutation that created it. The context contains the dots
-// of all mutations that the state reflects. A merge keeps the items that both states have. It keeps an item of only
-// one state unless the other state's context contains its dot, which means that the other state has removed it.
+// of all mutations that the state reflects.
+//
+// A merge keeps the items that both states have. If one state lacks an item but has the item's dot in its context,
+// that state has removed the item, and the merge drops it. All other items are kept. In this example, 3@L is the
+// dot of actor L's mutation at time 3, and the middle column is the context:
 //
 //	left   {a: 3@L}     seen L to 3, R to 7     has removed b, which was added by 7@R
 //	right  {b: 7@R}     seen R to 7             has not seen a

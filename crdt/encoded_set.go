@@ -68,8 +68,8 @@ func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte,
 	return applyByDecoding(dst, s.b, s.context, m, d, nil)
 }
 
-// applyByDecoding is the slow path for updating an encoded state. It decodes the state, merges context into it,
-// applies m, and appends the encoded result to dst.
+// applyByDecoding is the slow path for updating an encoded state. It decodes the state, adds the given history to
+// its causal context, applies m, and appends the encoded result to dst.
 func applyByDecoding(
 	dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool,
 ) ([]byte, error) {

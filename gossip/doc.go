@@ -45,9 +45,9 @@
 //	        newer heartbeat (it was cut off) or incarnation (it restarted)
 //
 // Updates about a member are ordered by (incarnation, heartbeat, state), and the greater wins. A suspicion is
-// therefore tied to one heartbeat, and any later heartbeat refutes it. A node that receives nothing suspects others
-// at old heartbeats, which everyone ignores. Only a member raises its own incarnation, which it does when it sees
-// an entry about itself above its own version.
+// therefore tied to one heartbeat, and any later heartbeat refutes it. If a node stops receiving messages, it
+// suspects the other members. They ignore its suspicions, because they know of later heartbeats. Only a member
+// raises its own incarnation. It does so to override gossip about itself that would otherwise win.
 //
 // A node that may itself be unhealthy waits up to four times longer (Lifeguard; Dadgar, Phillips, Currey 2017).
 // Time during which the node did not run, or by which the clock jumped, does not count towards timeouts.
@@ -71,9 +71,11 @@
 //	    100        2.7 rounds       2,130 B/s             6.5 s            17.9 s
 //	  1,000        3.5 rounds       1,620 B/s             5.4 s            26.8 s
 //
-// The crash among 1,000 members was simulated at 10 % loss, with heartbeats up to half a minute old. Each node
-// first withdrew one early suspicion. At 10 % loss, no member was suspected or declared dead among 100 members in
-// an hour, nor among 1,000 (KVSTORE_TORTURE). At that loss an update reached 100 members in 2.6 rounds, and 1,000
-// in 4. Starting from one seed, 100 members know each other after 4 s. The two sides of a healed partition of 40
-// members do after 1.3 s.
+// The crash among 1,000 members was simulated at 10 % message loss, with heartbeats up to half a minute old. In
+// that run, each node first withdrew one early suspicion. Other simulations gave these results:
+//   - At 10 % loss, no member was suspected or declared dead among 100 members in an hour. The same held in a run
+//     with 1,000 members, which KVSTORE_TORTURE enables.
+//   - At 10 % loss, an update reached 100 members in 2.6 rounds, and 1,000 members in 4 rounds.
+//   - Starting from one seed, 100 members found each other in 4 s.
+//   - After a network partition healed, 40 members found each other again in 1.3 s.
 package gossip

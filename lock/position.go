@@ -38,8 +38,8 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	defer cancel()
 	counter, err := p.overflow.readCounter(ctx)
 	if err != nil {
-		// Assume that the overflow queue has no waiters. Either the store is unavailable, or the lock's name is too
-		// long to form the overflow queue's key.
+		// The read fails if the store is unavailable, or if the lock's name is too long to form the counter's key.
+		// In both cases, assume that nobody waits in the overflow queue.
 		return
 	}
 	next, _ := decodeCounter(counter) // An invalid counter is treated as absent.
@@ -49,15 +49,15 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	// Treat the front queue as full while the overflow queue has waiters, so that new callers do not overtake them.
 	p.front.full = true
 	if !p.front.mayHaveOverflow {
-		// A short front queue suggests that nobody waits in the overflow queue. Its waiters may have died and left
-		// their counter behind, so check before lining up behind them.
+		// The front queue was not seen to be nearly full, so the overflow queue's counter may be left over from
+		// waiters that died. Join the overflow queue only if it really has waiters.
 		idle := p.overflow.deleteCounterIfIdle(ctx, counter)
 		p.front.full = !idle
 	}
 }
 
-// moveToOverflow assigns the waiter to the last segment of the overflow queue. After a failure it pauses and reads
-// the front queue again.
+// moveToOverflow reserves a place at the end of the overflow queue, where callers wait when the lock's front queue
+// is full. If that fails, it pauses and then checks whether the front queue has room again.
 func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	// Leave the current queue first, in case a write of unknown outcome has added the waiter to it.
 	p.leave(ctx)
@@ -69,8 +69,8 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 		p.front.mayHaveOverflow = true
 		// The waiter renews its overflow segment and the lock's front queue together, so give both the same TTL.
 		p.front.ttl = segment.ttl
-		// Give the waiter a sort key for the lock's front queue, which it may join later. That queue is sorted by
-		// timestamp. The timestamp of the write just made places the waiter behind everyone who is already there.
+		// The waiter may later join the front queue, which is sorted by ticket. Use the timestamp of the counter's
+		// update as its ticket, so that it sorts behind everyone who is already there.
 		p.front.self.ticket = fencingToken(counter.Version)
 		return
 	}
@@ -98,8 +98,8 @@ func (p *queuePosition) joinOrRenewQueue(ctx context.Context) {
 	renewal := p.queue.listed
 	congested := p.queue.addOrRenewEntry(ctx)
 	if congested && !p.joined {
-		// Too many callers are writing the front queue's key, so wait in the overflow queue instead. Retrying here
-		// would delay the write to the same key that lets the next waiter take its turn.
+		// Too many callers are trying to join the front queue at once, so use the overflow queue instead. The front
+		// queue is a single key, and retrying would delay the update that gives the next waiter its turn.
 		p.front.full = true
 	}
 	p.joined = p.joined || p.queue.listed
@@ -108,16 +108,16 @@ func (p *queuePosition) joinOrRenewQueue(ctx context.Context) {
 	}
 	p.overflow.renewCounterIfDue(ctx)
 	if p.queue.serving {
-		// This waiter is next in line, so add it to the front queue as well. Callers running release 0.6.0 or older
-		// do not see the overflow queue, and could otherwise keep overtaking it.
+		// This waiter is next in line, so treat it as the head of the front queue and add it there too. Callers
+		// running release 0.6.0 or older see only the front queue, and could otherwise keep overtaking it.
 		p.front.waitersAhead = 0
 		p.front.mayBeListed = true
 		p.front.addOrRenewEntry(ctx)
 	}
 }
 
-// leave removes the waiter from its queues. The last waiter to leave also deletes the overflow queue's counter and
-// the empty front queue.
+// leave removes the waiter from its queues. If nobody else waits for the lock, it also deletes the keys that send
+// new callers to the overflow queue.
 func (p *queuePosition) leave(ctx context.Context) {
 	emptied := p.front.leave(ctx)
 	if p.isInOverflowSegment() {

@@ -44,8 +44,9 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 		case !q.serving:
 			mayTry := c.awaitQueuesAhead(ctx)
 			if q.serving {
-				// This waiter has reached the head of the line from the overflow queue. Keep the empty front queue
-				// from expiring, or new callers would conclude that nobody waits and jump the line.
+				// This waiter is in the overflow queue, and everyone ahead of it has left. New callers look for the
+				// overflow queue only if the front queue's key exists. Keep that key from expiring, or they would
+				// jump the line.
 				c.front.renewOverflowMarkerIfDue(ctx)
 			}
 			if mayTry {
@@ -75,8 +76,11 @@ func (c *contender) backOff(ctx context.Context) error {
 	return run.Pause(ctx, c.retryDelay(c.backoffExponent-1))
 }
 
-// awaitHeadOfQueue waits until the waiter is first in its queue. It returns early if the waiter must rejoin the
-// queue, or may have to leave it because of overload. If no watch is available, it pauses and polls the queue once.
+// awaitHeadOfQueue waits until the waiter is first in its queue. If no watch is available, it pauses and polls the
+// queue once instead.
+//
+// It returns early if the waiter must rejoin the queue. It may also return shortly before ctx's deadline, so that a
+// waiter far from the head can leave an overloaded queue.
 func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	q := c.queue
 	before := c.queue.waitersAhead
@@ -105,8 +109,8 @@ func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	}
 }
 
-// watchHolder watches the lock while somebody else holds it, for at most limit. The result is only a hint, since
-// only a conditional write decides who gets the lock.
+// watchHolder waits until nobody else holds the lock, the timeout expires, or the watch fails. The result is only a
+// hint, since only a conditional write decides who gets the lock.
 func (c *contender) watchHolder(ctx context.Context, timeout time.Duration) watchResult {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -119,7 +123,8 @@ func (c *contender) watchHolder(ctx context.Context, timeout time.Duration) watc
 type watchResult int
 
 const (
-	// conditionUnknown means that the watch failed or fell behind, or that the condition was false from the start.
+	// conditionUnknown means that the watch cannot tell whether the condition has changed. Either the watch failed
+	// or fell behind, or it never saw the condition hold.
 	conditionUnknown watchResult = iota
 	// conditionHolds means that the condition held until the context ended.
 	conditionHolds

@@ -23,11 +23,16 @@ const (
 	MaxEntries = 12 << 10
 )
 
-// A diffRequest asks for the children of inner nodes, the records of leaves, or the records in some parts (slices)
-// of an oversized leaf. The encoding is, with sizes in bytes:
+// A diffRequest asks a peer for a piece of its Merkle tree. It begins with the tree's shape and the salt for
+// digests. A request for the children of inner nodes or the records of leaves is encoded as follows, with sizes in
+// bytes:
 //
-//	shape 17 | salt 16 | level 1 | indexes                     inner nodes, leaves
-//	shape 17 | salt 16 | 0xff    | leaf 4 | span 16 | indexes  slices of span
+//	shape 17 | salt 16 | level 1 | indexes of the nodes or leaves
+//
+// A leaf with too many records for one reply is requested in parts. Its records are divided by their salted
+// digests, and span is the range of digests to divide:
+//
+//	shape 17 | salt 16 | 0xff | leaf 4 | span 16 | indexes of the parts
 //
 // The indexes are encoded as uvarints: the count (1 to MaxItems), the first index, and for each later index its
 // distance from the previous index minus one.
@@ -120,14 +125,16 @@ func decodeIndexes(data []byte, limit uint64) ([]uint32, error) {
 }
 
 // A reply answers the request's items in order, as many as fit but at least one. It does not repeat their indexes.
-// In the layouts below, a "short" is an 8-byte salted digest, and a "slice" is one part of an oversized leaf.
+// All digests in it are salted and have 8 bytes. The reply contains:
+//   - For each inner node, the digests of its 4 children.
+//   - For each leaf, a list of its records.
+//   - For parts of an oversized leaf, the number of parts answered as a uvarint, and one list of all their records.
 //
-//	inner nodes  for each: shorts of its children, 4 × 8
-//	leaves       for each: listing
-//	slices       uvarint number of slices answered | listing of their records
+// A list of n records is the uvarint 2*n, followed by each record's token and digest. The token is encoded as an
+// offset from leaf.Lo, in tokenOffsetWidth bytes.
 //
-//	listing      uvarint 2·count   | count × (token - leaf.Lo, as wide as leaf.Hi - leaf.Lo needs | short 8)
-//	listing      uvarint 1         | shorts of the slices of all that was asked for, 4096 × 8
+// If there are too many records to list, they are divided into 4096 parts. The list is then replaced by the uvarint
+// 1, followed by the digest of each part.
 
 // Answer appends the reply to request, at most [MaxReplyBytes] long, to dst. It returns [ErrMalformed] or
 // [ErrShape] for an invalid request. If the request asks for records, Answer calls read and returns any error from
@@ -210,9 +217,9 @@ func appendLeafContents(dst []byte, s *leafSelection, entries []listedRecord, pa
 // tokenOffsetWidth returns the number of bytes needed to encode a token as an offset into leaf.
 func tokenOffsetWidth(leaf Range) int { return (bits.Len64(leaf.Hi-leaf.Lo) + 7) / 8 }
 
-// decodeLeafContents decodes the peer's reply for one Merkle leaf from the start of data. Normally the entries
-// result lists the requested records. If the peer had too many records to list, the parts result holds one salted
-// digest per group of records instead.
+// decodeLeafContents decodes the peer's reply for one Merkle leaf from the start of data. It normally returns the
+// requested records. If there were too many to list, the peer has divided them into parts, and decodeLeafContents
+// returns the salted digest of each part instead.
 func decodeLeafContents(data []byte, s *leafSelection) (entries []listedRecord, parts []uint64, rest []byte, err error) {
 	head, n := binary.Uvarint(data)
 	data = data[max(n, 0):]

@@ -63,13 +63,15 @@ const (
 )
 
 // A ForwardRequest asks a member to coordinate a read, a last-writer-wins write or a causal write. For a causal
-// write the member must own the key. The encoding is, with sizes in bytes:
+// write the member must own the key.
 //
-//	request head and key | level 1 | flags 1 | time to live 8 | length 2 | version | value (the rest)
+// The encoding begins like a read [Request], and continues as follows, with sizes in bytes:
 //
-// The version is in its text form. For a mutation, the value is replaced by:
+//	Level 1 | flags 1 | TTL 8 | length of Seen 2 | Seen, as text | Value (the rest)
 //
-//	length 4 | mutation | record
+// If the request changes a counter, set or map, Value is replaced by:
+//
+//	length of Mutation 4 | Mutation | Base
 type ForwardRequest struct {
 	// Request holds the key and the common header. Its Record and Repair fields must be unset. Its Stamp is zero if
 	// the sender has no reliable clock.
@@ -197,14 +199,14 @@ func (q *ForwardRequest) decodeMutation(b []byte) (err error) {
 	return err
 }
 
-// A ForwardReply is the result of a forwarded call. The encoding is, with sizes in bytes:
+// A ForwardReply is the result of a forwarded call. Its encoding begins with the header of a [Reply]. If the status
+// in that header is not OK, the request was refused without effect, and nothing follows. Otherwise these fields
+// follow, with sizes in bytes:
 //
-//	reply head | when that is OK:
-//	fault 1 | unknown 1 | required 1 | received 1 | alive 1 | length 2 | version | record or text
+//	Fault 1 | Unknown 1 | Required 1 | Received 1 | Alive 1 | length of Version 2 | Version | Held or Text
 //
-// A status other than OK means that the request was refused without effect. NoFault and FaultConflict are followed
-// by the merged record of the owners that answered, which is empty after a last-writer-wins write. Any other fault
-// is followed by an error message.
+// If Fault is NoFault or FaultConflict, the last field is the record Held, which is empty after a last-writer-wins
+// write. For any other fault it is the error message Text.
 type ForwardReply struct {
 	// Reply is the common header. Reply.Record is unused. Reply.Dot is set only for a read that found nothing, and
 	// then holds the tombstone GC horizon.

@@ -17,8 +17,9 @@ import (
 // Invariant: Recorded <= Promised.
 type Horizon struct{ Promised, Recorded uint64 }
 
-// Forgotten finds values in local that another owner has deleted and whose tombstones it has already purged. If
-// there are any, it returns a record that removes them when merged with local.
+// Forgotten detects deletes that this owner has missed and whose tombstones are already purged. It compares the
+// local record of a key with remote, another owner's record. If local still has deleted values, Forgotten returns a
+// record that removes them when merged with local.
 //
 // Every owner has received all writes up to the tombstone GC horizon. If remote lacks a value that old, the value
 // was therefore deleted. This holds only if remote comes from an owner that has lost no data.
@@ -61,13 +62,13 @@ func Heals(owners, completeOwners int) (canRecoverAllWrites bool) {
 type Source uint8
 
 const (
-	// Fresh means that the record is a new write. It comes from its coordinator, or from a hint that did not count
-	// towards the write's quorum.
+	// Fresh means that the record is a write on its way from its coordinator. It arrives either directly or through
+	// ordinary hinted handoff. For hints that were part of a sloppy quorum, see Counted.
 	Fresh Source = iota
 	// WrittenBack means that the record comes from read repair.
 	WrittenBack
-	// Exchanged means that the record was fetched from another owner, as in anti-entropy, and was current there at
-	// the time of the request.
+	// Exchanged means that the record was just copied from another owner's current data, as in anti-entropy or
+	// rebalancing.
 	Exchanged
 	// Counted means that the record is a hint that counted towards a sloppy quorum. The client's acknowledged write
 	// depends on it, so it is never refused for arriving late. Tombstone GC waits for such hints.
@@ -128,11 +129,11 @@ func (e *Ended) Has(actorsLastDot vclock.Dot) (actorHasEnded bool) {
 	return actorsLastDot.Stamp <= e.Horizon && !slices.Contains(e.Current, actorsLastDot.Actor)
 }
 
-// Open reports whether an owner may use e to compact CRDT counters, by adding the counts of ended writers to its
-// own count. That is allowed only until the next round of tombstone GC begins.
+// Open reports whether an owner may still use e to compact CRDT counters. To compact a counter, the owner adds the
+// counts of writers that will never write again to its own count.
 //
-// Each round synchronizes the owners. A compaction made after the round has begun could be missed by another owner,
-// which would then add the same counts again.
+// Compacting is allowed only until the next round of tombstone GC begins, so that the round copies the result to
+// all owners. Otherwise another owner could miss the result and add the same counts a second time.
 func (e *Ended) Open(h Horizon) (mayCompactCounters bool) {
 	return h.Recorded == e.Horizon && h.Promised == e.Horizon
 }

@@ -95,7 +95,8 @@ func expiredBeforeGCHorizon(deadline int64, horizon uint64) bool {
 // hasLiveValueAtGCHorizon reports whether the record has a value that was written at or before the tombstone GC
 // horizon, and had not expired by then.
 //
-// Every owner has received all writes that old. An owner that lacks such a value must have deleted it.
+// Reads use it to detect deleted values. Every owner has received all writes that old, so if another owner has no
+// record of the key, the value was deleted and its tombstone purged.
 func (r Record) hasLiveValueAtGCHorizon(horizon uint64) bool {
 	if !r.Causal {
 		return r.Found() && r.Dot.Stamp <= horizon && !r.Gone(horizon)

@@ -43,8 +43,8 @@ type Status uint8
 const (
 	// OK means that the write is durable on the replica, or that the requested record follows.
 	OK Status = iota
-	// Superseded means that the replica may already have a newer write of the key. It has still merged the
-	// request's record. To take precedence, the write must be retried with a timestamp above Reply.Dot.
+	// Superseded means that the replica merged the write into its record, but a newer write of the key may take
+	// precedence. To win, the write must be retried with a timestamp above Reply.Dot.
 	Superseded
 	// Stale means that the partition's ownership has changed since the request's epoch. Reply.Epoch is the
 	// replica's epoch.
@@ -139,13 +139,13 @@ type Request struct {
 	//
 	// In a write, it marks read repair. The request can then succeed even if the replica has a newer record.
 	//
-	// In a read, it means that only one data centre is being asked. The replica then reports only the pending Paxos
-	// writes that it knows of, and not those that it may have forgotten.
+	// In a read, it means that only one data centre is being asked. A replica that may have forgotten a pending
+	// Paxos write normally sets Reply.Open as a precaution. Repair turns that precaution off.
 	Repair bool
 	// Digest lets the replica reply with a digest instead of the full record if the value is large.
 	Digest bool
-	// Firm marks a strongly consistent read. The replica must then report in Reply.Open whether a Paxos write to
-	// the key may still be in progress. Other reads get a less strict check.
+	// Firm marks a strongly consistent read. The replica must then set Reply.Open whenever it cannot rule out that
+	// a Paxos write to the key is in progress. For other reads, it sets Reply.Open in fewer cases.
 	Firm bool
 	Key  []byte
 	// Record is the record to write. Reads do not use it.
@@ -250,8 +250,9 @@ func decodeRecord(b []byte) (Record, error) {
 	return r, err
 }
 
-// decodeStoredHeader sets all fields of r except Value, and reports whether b begins with the header of a record that
-// exists and is not a digest. Messages with many records use it to decode them in place.
+// decodeStoredHeader decodes the record header at the start of b into r, and leaves r.Value unchanged. It returns
+// false if the header is malformed, or describes a digest or an absent record. Messages with many records use it to
+// decode them in place.
 func (r *Record) decodeStoredHeader(b []byte) (valid bool) {
 	if len(b) < recordHeaderSize || b[0]&^(flagTombstone|flagCausal) != 0 {
 		return false
@@ -279,11 +280,11 @@ func decodeRecordOrDigest(b []byte) (Record, error) {
 	}, nil
 }
 
-// A Reply answers a read or a write. The encoding is, with sizes in bytes:
+// A Reply answers a read or a write. It begins with this header, with sizes in bytes:
 //
-//	status 1 | stamp 8 | epoch 8 | dot 8+8 | to an OK read: record
+//	Status 1 | Stamp 8 | Epoch 8 | Dot 8+8
 //
-// A record with a zero dot means that the replica has no record of the key.
+// After a successful read, Record follows. Record.Dot is zero if the replica has no record of the key.
 type Reply struct {
 	Status Status
 	// Stamp is the replica's hybrid clock.
@@ -293,14 +294,16 @@ type Reply struct {
 	// Dot has a meaning that depends on the reply:
 	//   - With status Superseded, it identifies the newer write.
 	//   - For a read that found no record, it is the timestamp up to which the replica may have purged tombstones.
-	//   - For a RoundFloor request, it is how far tombstone GC may advance without passing an undelivered hint.
+	//   - In the [RoundFloor] step of tombstone GC, it is the timestamp up to which the member allows purging. All
+	//     of the member's undelivered sloppy-quorum hints are newer.
 	Dot vclock.Dot
 	// Record is set for an OK read.
 	Record Record
 	// Open is set if a Paxos write to the key may still be in progress. Record is then not final, because that
 	// write could overwrite it without having seen it.
 	//
-	// It is also set if the replica may already have reported the value as expired before a restart.
+	// Open is also set if the value's TTL ends close to the replica's last restart. An earlier read may have
+	// reported the value as expired, so it must be confirmed before it is returned.
 	Open bool
 }
 
@@ -313,8 +316,7 @@ func (p *Reply) AppendHead(dst []byte) []byte {
 	return binary.LittleEndian.AppendUint64(dst, p.Dot.Actor)
 }
 
-// AppendReadHead encodes a reply to a read up to the value, which the caller
-// sends after it.
+// AppendReadHead encodes a read reply without the record's value. The caller must send the value next.
 func (p *Reply) AppendReadHead(dst []byte) []byte {
 	dst = appendRecordHeader(p.AppendHead(dst), p.Record)
 	if p.Open {

@@ -64,8 +64,8 @@ func (w *Write) Superseded(owner int, newerWrite vclock.Dot) {
 }
 
 // Verdict returns the outcome so far. Once a quorum has acknowledged, the write is Done even if another owner holds
-// a newer write. That newer write must be concurrent: had it completed earlier, an owner in the quorum would have
-// reported it.
+// a newer write. This is safe because no owner in the quorum reported the newer write, so it cannot have finished
+// before this write began. The two writes are concurrent.
 func (w *Write) Verdict() Verdict {
 	switch {
 	case w.need.Met(w.acked):

@@ -5,16 +5,16 @@ import (
 	"slices"
 )
 
-// balanceReplicas moves replicas until every node is within one of its share, the number of replicas that it should
-// hold.
+// balanceReplicas evens out the replicas among the nodes. A node's share is the possibly fractional number of
+// replicas that it should hold. Afterwards, each node's replica count differs from its share by at most one.
 //
 // It solves a minimum-cost flow problem by successive shortest paths (Ahuja, Magnanti, Orlin: Network Flows,
 // section 9.7), taking many equally short paths at a time. A path x -> y -> z transfers one partition from x to y
 // and another from y to z. The cost of an edge is the cost of y's replica minus the cost of x's. A replica that a
 // node held in the old ring is free, so an edge that undoes an earlier transfer can be negative.
 //
-// The result needs no more moves than any placement that meets the rounded shares. As an exception, a node may miss
-// its rounded share by one replica if fixing that would take a move to an existing node.
+// The result needs no more moves than any placement that gives each node its share, rounded up or down. To avoid a
+// move to an existing node, the result may leave a node one replica away from its rounded share.
 //
 // The algorithm requires a graph without negative cycles. There are none at first, because fillEmptySlots gives
 // each partition its cheapest owners regardless of load, and using shortest paths creates none. A solution exists
@@ -181,8 +181,9 @@ func (f *minCostFlow) relaxEdges(x int32, update func(y int32, dist int64)) {
 			}
 		}
 	}
-	// Forward edges give a partition to a new owner. First try the partitions that node x has gained in this
-	// rebalancing, then those that it owned in the old ring.
+	// Then examine the edges that give a partition to a new owner. loss is the cost saved when x gives up its
+	// replica. The first pass covers the replicas that x gained in this rebalancing. The second covers those that x
+	// held in the old ring, which save nothing.
 	for _, loss := range [...]int64{f.newReplicaCost[x], 0} {
 		left := 0
 		for z := range f.candidates {
@@ -232,8 +233,9 @@ func (f *minCostFlow) canTransfer(p int, from, to int32) bool {
 // moveReplicaAlongShortestPath relieves node x of one replica, and reports whether it succeeded. Each node on a
 // shortest path passes a replica to the next, up to a node with room. Dead ends are skipped until the next search.
 //
-// The transfers cannot conflict. Two conflicting transfers of one partition could be combined into one, which would
-// give an even shorter path.
+// Each transfer is checked against the placement rules on its own. That is enough on a shortest path: if two
+// transfers of one partition broke a rule together, a single direct transfer could replace them, and the path would
+// not be the shortest.
 func (f *minCostFlow) moveReplicaAlongShortestPath(x int32) bool {
 	if f.dist[x] == f.takerDist && f.canTake(x) {
 		return true
@@ -275,8 +277,8 @@ func (f *minCostFlow) firstRecipientIndex(p int, donor int32) int {
 	return place
 }
 
-// transferReplica moves a replica of partition p between two nodes. The cursor f.next[from] must point at p in the
-// giving node's list of partitions.
+// transferReplica moves a replica of partition p between two nodes. It requires that f.next[from] is the index of p
+// in f.held[from], which saves searching for p.
 func (f *minCostFlow) transferReplica(p int, from, to int32) {
 	row := f.ownersOf(p)
 	row[slices.Index(row, from)] = to

@@ -55,8 +55,9 @@ type Mux struct {
 
 	count struct{ busy, expired, late, lost, dials, malformed atomic.Uint64 }
 
-	// maxRoundTrip is the longest round-trip time to any peer, and is measured only by clients. A client scales its
-	// limit on pending calls by this time, because even a nearby node may forward a call to the most distant node.
+	// maxRoundTrip is the longest round-trip time to any peer. Only clients measure it. Slower replies keep more
+	// calls pending, so the limit on pending calls grows with this time. The longest time applies to all peers,
+	// because even a nearby node may forward a call to the most distant node.
 	maxRoundTrip atomic.Int64
 
 	// sweeperArmed is set while sweepExpiredCalls is scheduled or running.

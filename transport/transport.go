@@ -39,8 +39,10 @@ type Config struct {
 	// When dialing, only other.Addr is set. When accepting, other is not authenticated yet.
 	Incognito func(other Identity) bool
 	// Refused, if not nil, is called for each inbound connection that is rejected during the handshake. It must not
-	// block. An ErrTLS error has a NoNode method if the dialer appears to be a client or a health check instead of
-	// a node.
+	// block.
+	//
+	// If the TLS handshake fails and the dialer appears to be a client or a health check rather than a node, the
+	// error matches ErrTLS and also implements the marker interface{ NoNode() }.
 	Refused func(remote string, err error)
 	Limits  Limits
 	// Compress, if not nil, reports whether a Stream compresses large messages to and from the given peer. Both
@@ -132,8 +134,10 @@ type Limits struct {
 	// Readers wait while the limit is reached. The default is 64 MiB, and the minimum is FrameBytes.
 	LargeBytes int
 	// Calls is the maximum number of pending calls per peer, rounded up to a power of two. The default is 4096. A
-	// busy peer uses 64 bytes per allowed call. Over a byte stream, distant peers get a higher limit: it grows by
-	// this amount for each 20 ms of round-trip time, up to four times the configured value.
+	// busy peer uses 64 bytes of memory per allowed call.
+	//
+	// With a [Stream] transport, distant peers get a higher limit. Each 20 ms of round-trip time adds Calls to the
+	// limit, up to a total of 4 * Calls.
 	Calls int
 	// Accepted limits the open inbound connections in total, and AcceptedPerHost limits them per host. The defaults
 	// are 4096 and 1024.
@@ -143,8 +147,8 @@ type Limits struct {
 	Handshakes int
 	// HandshakeTimeout is the timeout for dialing and, separately, for the handshake. The default is 5 s.
 	HandshakeTimeout time.Duration
-	// FrameTimeout limits the time between the first and last byte of a message. For a message from a node, it
-	// applies to each 64 KiB. The default is 10 s.
+	// FrameTimeout limits the time between the first and last byte of a message. If the sender is a node rather
+	// than a client, the timeout restarts after every 64 KiB. The default is 10 s.
 	FrameTimeout time.Duration
 	// WriteTimeout is how long a peer may leave a write unread before the
 	// connection is closed. Default 5 s.

@@ -243,8 +243,8 @@ func (g *interactiveDemo) tryRemoveMember(gone *node) bool {
 	if g.client.Remove(g.ctx, gone.config.ID) == nil {
 		return true
 	}
-	// Remove also fails if the member that serves the call dies, although the removal may have finished. Ask the
-	// nodes whether it has.
+	// The removal may have succeeded despite the error, for example if the member serving the call died. Ask the
+	// nodes whether the removed node is still a member.
 	return slices.ContainsFunc(g.progress.nodes(), func(n *node) bool {
 		r, err := n.fetchStatus(g.ctx)
 		_, member := r.member(gone.config.ID)

@@ -45,7 +45,7 @@ type demoRun struct {
 	client *client.Client
 	// kv is the client. Tests replace it with a store that misbehaves.
 	kv kvstore.KV
-	// regional holds one client per region with -regions.
+	// regional holds a client for each region. It is used only if the -regions flag is set.
 	regional []*client.Client
 	killed   atomic.Pointer[time.Time]
 	front    *frontProxy
