@@ -25,15 +25,17 @@ import (
 // A Change describes a change of a cluster's membership. [DB.Plan] previews it, and [DB.Change] carries it out. To
 // replace a machine, Add the new one and Remove the old one.
 type Change struct {
-	// Add lists nodes that join together. Start them, with these IDs and with Seeds, after the change has begun; a
-	// node started earlier joins separately. A Zone or Weight set here overrides the node's options. Plan cannot
-	// see those options, so set Weight when planning.
+	// Add lists nodes that join together. Start them after the change has begun, with these IDs and with
+	// Options.Seeds set. A node started earlier joins separately.
+	//
+	// A Zone or Weight set here overrides the node's own setting. Plan does not know a new node's settings, so set
+	// Weight when planning.
 	Add []ring.Node
 	// Remove lists the members to remove permanently. A live member hands its data over first. A member that is
 	// down when the change begins is not waited for, so data that only it has, such as writes made at consistency
 	// level One, is lost.
 	Remove []string
-	// Weights maps member IDs to their new weights. A weight of 0 makes the member a proxy.
+	// Weights maps member IDs to their new weights. A weight of 0 makes the member a proxy, which owns no data.
 	Weights map[string]float64
 	// Zones maps member IDs to their new zones.
 	Zones map[string]string
@@ -192,8 +194,8 @@ type Plan struct {
 	// Moves lists the replicas that would move. An empty From means a new replica, and an empty To means a dropped
 	// replica.
 	Moves []ring.Move
-	// Compared is the number of replicas that do not move, but must be synchronized because their partition will
-	// have fewer owners. Progress.Total counts these replicas plus the Moves that have a destination.
+	// Compared is the number of replicas that do not move, but must fetch missing writes because their partition
+	// will have fewer owners. Progress.Total is Compared plus the number of Moves that have a destination.
 	Compared int
 	// Bytes estimates the uncompressed size of the data to transfer. The owners sample their records for up to a
 	// second to compute it.
@@ -342,15 +344,16 @@ func RepairWith(nodeID string) RepairOption { return repairWithOption(nodeID) }
 //
 // For a Repair, it describes one step, in which this node compared part of its data with one other node.
 //
-// For a Change, it contains running totals: Partitions of Total replicas have been copied, and Received and Bytes
-// count the transferred records and bytes. A member that restarts resets its part of those two counts. On 32-bit
-// systems they are correct only below 2^31.
+// For a Change, it contains running totals. Total is the number of replicas to copy, and Partitions is the number
+// copied so far. Received and Bytes count the transferred records and bytes. A member that restarts resets its part
+// of those two counts. On 32-bit systems they are correct only below 2^31.
 type Progress struct {
 	// Node is the node with which data was compared. It is empty for a Change.
 	Node string
-	// Partitions is the number of partitions compared so far. Total is the number that both nodes own.
+	// In a Repair, Total is the number of partitions that this node shares with Node, and Partitions is the number
+	// compared so far.
 	Partitions, Total int
-	// Differed is the number of keys, counted by hash, on which the two nodes differed.
+	// Differed is the number of keys on which this node and Node differed. Keys with the same hash count as one.
 	Differed int
 	// Sent counts the records that the other node lacked, and Received the records that this node lacked.
 	Sent, Received int

@@ -37,9 +37,9 @@ var (
 
 // getMany implements GetMany. forClient is nil for a local caller.
 //
-// For a remote client, forClient has one element per key. Values that satisfy isSimpleValue are written directly to
-// forClient, and only the other keys get an Item. The returned slice then comes from the itemSlices pool, and is
-// nil if no key needed an Item.
+// A call from a remote client avoids building Items where it can. forClient then has one element per key, and
+// receives the simple values (see isSimpleValue). Only the other keys have their Items set in the returned slice.
+// That slice comes from the itemSlices pool, and is nil if all values were simple.
 func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, forClient []wire.Result) ([]Item, error) {
 	if len(keys) > MaxBatch {
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), MaxBatch)

@@ -66,9 +66,9 @@ var (
 // Mutate applies m to the counter, set or map at key. Most programs should use the methods of [Counter], [Set] and
 // [Map], which call it and document its errors. The consistency level Default means Options.Write.
 //
-// At a level that needs a majority, Mutate is atomic, like Update. At a lower level, it reads the key at
-// Options.Read, or at its own level if that is unavailable. An owner then merges the result with its own copy and
-// applies m.
+// At a level that needs a majority, Mutate is atomic, like Update. At a lower level, it first reads the key at
+// Options.Read. If that read fails or is too slow, it reads at the given level instead. An owner then merges
+// the result with its own copy and applies m.
 //
 // The value keeps its expiry unless m has a TTL. An empty or expired value counts as absent. Removing the last
 // element of a set or the last field of a map deletes the key and its expiry. Removing from an absent key does not
@@ -92,8 +92,8 @@ func (db *DB) mutateAndGet(ctx context.Context, w *coord.Write, level Consistenc
 	if err != nil {
 		return Item{Key: w.Key}, err
 	}
-	// Evaluate expiry at 1 ms after the Unix epoch, so that the written value is returned even if its TTL has just
-	// run out. Time 0 would also bring back deletes, which Paxos stores as values that expire at 1 ms.
+	// Return the written value even if its TTL has just run out, by pretending that the time is 1 ms after the Unix
+	// epoch. Time 0 would be too early: Paxos stores a delete as a value that expires at 1 ms.
 	it, err := db.opts.Conflicts.itemFromRecord(w.Key, written, func() time.Time { return time.UnixMilli(1) })
 	if err != nil || it.found {
 		return it, err
@@ -172,9 +172,10 @@ func (RequestID) counterOption() {}
 // Besides the errors of Update, Add returns ErrWrongType if the key holds another type, and ErrOverflow if the
 // count would overflow an int64. In both cases it has no effect.
 //
-// Each Add rewrites the stored value. That takes about 30 bytes, plus 34 to 43 for each node that has coordinated
-// an Add, plus each remembered ID and 11 bytes for it. A node that restarts gets a new entry. A later Add absorbs the
-// old entry once all owners are known to have it, which takes about half a minute if all are up.
+// Each Add rewrites the stored value. The value takes about 30 bytes, plus each remembered ID and 11 bytes for it.
+// It also holds a subtotal of 34 to 43 bytes for each node that has coordinated an Add. A node that restarts begins
+// a new subtotal. Once all owners are known to have the old subtotal, a later Add folds it into a current one. That
+// takes about half a minute if all owners are up.
 func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) error {
 	c.at.growStackIfEmbedded()
 	return applyMutation(ctx, c.at, crdt.Mutation{Delta: delta}, opts)
@@ -282,9 +283,10 @@ func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) 
 	return state.Elements(), err
 }
 
-// Contains reports whether an element is in the set. A node reads the whole set. A client receives only the answer,
-// unless the set has siblings or is a field of a map. A client that is wrapped by [MergeableBy] or recorded by kvtest
-// fetches the whole set.
+// Contains reports whether an element is in the set. Its cost grows with the set, because a node reads all of it.
+//
+// A remote client normally receives only the answer. It fetches the whole set if the set has siblings or is a field
+// of a map, or if the client is wrapped by [MergeableBy] or recorded by kvtest.
 func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (bool, error) {
 	it, membership, err := s.searchOrGet(ctx, element, opts)
 	if err != nil && !errors.Is(err, ErrNotFound) {
@@ -307,7 +309,8 @@ type setSearcher interface {
 	SearchSet(ctx context.Context, key, element string, opts []GetOption) (Item, wire.SetContainsResult, error)
 }
 
-// searchOrGet returns a remote node's answer to whether the set contains element, or else the result of Get.
+// searchOrGet asks a remote node whether the set contains element, if the set's backend supports that. Otherwise it
+// returns the key's item and wire.NotSearched, and the caller must search the item.
 func (s Set) searchOrGet(ctx context.Context, element string, opts []GetOption) (Item, wire.SetContainsResult, error) {
 	if remote, ok := s.at.mutator.(setSearcher); ok && len(element) <= crdt.MaxNameBytes {
 		return remote.SearchSet(ctx, s.at.key, element, opts)
@@ -340,7 +343,7 @@ func (m Map) Register(name string) Register { return Register{m.at.withField(nam
 // Remove removes a field from the map. Set elements and register values written concurrently survive.
 //
 // A counter is stored as one subtotal per node. If a node adds to the counter concurrently, its whole subtotal
-// survives the removal. That includes any counts that it has absorbed from restarted nodes; see [Counter.Add].
+// survives the removal. That subtotal may include what nodes counted before they restarted; see [Counter.Add].
 //
 // Removing the last field deletes the map's key, and with it the expiry.
 func (m Map) Remove(ctx context.Context, f crdt.Field, opts ...ChangeOption) error {
@@ -401,9 +404,9 @@ func (p crdtLocation) withField(name string, k crdt.Kind) crdtLocation {
 	return p
 }
 
-// growStackIfEmbedded grows the goroutine's stack in one step if the mutation will run in this process. DB.Mutate
-// does the same, but too late for a new goroutine: the calls leading to it would already have forced one stack
-// copy.
+// growStackIfEmbedded grows the goroutine's stack if the mutation will run in this process. Growing it once is
+// cheaper than letting the runtime double it repeatedly. DB.Mutate also grows the stack, but a new goroutine would
+// outgrow its initial stack before it got there.
 func (p *crdtLocation) growStackIfEmbedded() {
 	if _, embedded := p.mutator.(*DB); embedded {
 		run.GrowStack()

@@ -55,8 +55,8 @@ func (h *handler) serveState(w http.ResponseWriter, r *http.Request) {
 	writeEncodedJSON(w, body, err)
 }
 
-// loadGracePeriod is how long the console keeps showing a load measurement after it is two poll intervals old. An
-// unresponsive member can delay the next measurement.
+// loadGracePeriod allows for an unresponsive member that delays the next load measurement. The console shows the
+// last measurement for up to two poll intervals plus this period.
 const loadGracePeriod = 8 * time.Second
 
 func (h *handler) readState(ctx context.Context) (*consoleState, error) {

@@ -18,8 +18,9 @@ func (r *route) shortReadWeight() int32 {
 	return max(maxBundleWeight/cmp.Or(r.ShortReads, shortReadsOfOlderNodes), 1)
 }
 
-// runBundledRead is like runWithRetries, for a short read of many keys that any owner of the given key hash may
-// coordinate. A busy client sends such reads to the same node, as it does with writes.
+// runBundledRead is like runWithRetries, but for a short multi-key read. Any owner of the given key hash must be
+// able to coordinate the read. If many such reads are in flight, the client prefers one node for all of them, so
+// that they share system calls.
 func (t *task) runBundledRead(token uint64, attempt func(*route) error) error {
 	inFlight := t.client.bundling.reads.Add(1)
 	defer t.client.bundling.reads.Add(-1)
@@ -35,8 +36,8 @@ func (t *task) runBundledRead(token uint64, attempt func(*route) error) error {
 	})
 }
 
-// fetchScanPage requests one page of a scan. The first page of a key group is short, so a busy client may
-// concentrate such requests on one replica; see runBundledRead.
+// fetchScanPage requests one page of a scan. The first page of a key group's scan is short, so it is routed like
+// other short multi-key reads; see runBundledRead.
 func (c *Client) fetchScanPage(ctx context.Context, q *wire.Request, p *wire.Reply) error {
 	if !q.IsStartOfKeyGroupScan() || !canAnyOwnerCoordinate(&q.RequestEntry) {
 		return c.do(ctx, coord.OpScan, q, p)

@@ -119,7 +119,8 @@ func (s State) ApplyToFields(mutations []Mutation, d vclock.Dot) (State, error) 
 		}
 		content, again := changed[m.Field]
 		if !content.isEmpty() {
-			// All these mutations share the ID d, but each change within one counter needs its own ID.
+			// Reject a second change to the same field. It would have the same ID as the first, and a counter needs
+			// a different ID for each change.
 			return State{}, fmt.Errorf("%w: more than one change of the field %q", ErrLimit, m.Field.Name)
 		}
 		if !again {

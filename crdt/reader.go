@@ -187,7 +187,7 @@ func (r *reader) validateElementRun(n int, previous []byte) (last []byte) {
 }
 
 // validateElementsFast is the fast path for validating up to n set elements, which is the main cost of parsing a
-// large set. It handles correctly ordered elements with one dot and one-byte varints, and stops at any other. It
+// large set. It stops at the first element that is invalid, has several dots, or contains a multi-byte varint. It
 // returns the number of elements left and the last valid name.
 func (r *reader) validateElementsFast(n int, previous []byte) (left int, last []byte) {
 	b := r.b[r.off:]

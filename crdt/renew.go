@@ -12,7 +12,8 @@ import (
 // Renew protects m in a merge with a state that claims to have seen the old IDs but lacks m. Without a new ID, the
 // merge would treat m's data as removed.
 //
-// If a later increment or addition by the same actor has absorbed m, that later change gets the new ID.
+// A later change by the same actor may have overwritten m's ID, by incrementing the same counter or adding the same
+// element. That later change then gets the new ID.
 func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next State, found bool) {
 	r := dotReplacer{m: m, old: slices.SortedFunc(slices.Values(oldDots), vclock.Dot.Compare)}
 	r.added = slices.Sorted(slices.Values(m.Add))
@@ -20,11 +21,11 @@ func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next 
 	return next, r.found
 }
 
-// AddedByBallots returns the changes in s that were written through Paxos and are missing from the history seen.
-// The results are meant as arguments for [State.Renew]: m combines the changes, and dots lists their IDs.
+// AddedByBallots returns the changes in s that were written through Paxos and are not in the given history. It
+// finds counter increments, set additions, and changes to a map's counters and registers.
 //
-// It finds counter increments, set additions, and changes to a map's counters and registers. For a map, m cannot be
-// applied. It merely lists the changed counters in m.Add.
+// The results are meant as arguments for [State.Renew]: m combines the changes, and dots lists their IDs. If s is a
+// map, m.Add merely names the changed counters, so m must not be passed to Apply.
 func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Dot) {
 	isNew := func(d vclock.Dot) bool { return d.Strong() && !seen.Contains(d) }
 	m.Kind = s.kind
@@ -67,7 +68,7 @@ type dotReplacer struct {
 	m Mutation
 	// old holds the dots to replace, in ascending order.
 	old []vclock.Dot
-	// added holds m.Add in ascending order.
+	// added holds the set elements that the mutation adds, or the map counters that it changes, sorted by name.
 	added []string
 	found bool
 }
@@ -75,16 +76,16 @@ type dotReplacer struct {
 // addsTo reports whether the mutation adds to the given map field, or to the top-level value if target is zero.
 func (r *dotReplacer) addsTo(target Field) bool {
 	if r.m.Field == (Field{}) && target.Kind == CounterKind {
-		// A map mutation without a Field lists the names of all changed counters instead (see
-		// State.AddedByBallots).
+		// State.AddedByBallots describes changes to several counters of a map in one mutation. It leaves Field
+		// unset, and lists the counters' names in Add.
 		_, listed := slices.BinarySearch(r.added, target.Name)
 		return listed
 	}
 	return target == r.m.Field && !r.m.Remove
 }
 
-// replaceDots returns a copy of s in which the data written by r.m carries the new ID d. target is the map field
-// that holds s, or zero if s is not part of a map.
+// replaceDots returns a copy of s in which the mutation's old IDs are replaced by d. If s is the content of a map
+// field, target identifies that field. Otherwise target is zero.
 func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
 	changed := r.addsTo(target)
 	s.counter.totals = replaceItemDot(r, s.counter.totals, changed, func(t actorTotal) actorTotal { return actorTotal{d, t.n} })
@@ -106,8 +107,8 @@ func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
 	return s
 }
 
-// replaceItemDot finds the item whose ID (dot) is in r.old, replaces it with withNewDot(item), and returns the
-// updated list.
+// replaceItemDot finds the item that has one of the mutation's old IDs (dots), gives it the new ID by calling
+// withNewDot, and returns the updated list.
 //
 // The item may be missing because a later write by the same actor has overwritten it. If fallBackToLaterItem is
 // set, the item of that later write is replaced instead.

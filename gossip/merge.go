@@ -88,9 +88,9 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 // reply overrides gossip, even if the reply's incarnation and heartbeat are implausibly high, or lower than the
 // recorded values.
 //
-// Accepting lower values undoes forged gossip. The probe told the member which values this node had recorded. A
-// member raises its version above any plausible value that it is told, so a lower reply shows that the record was
-// false.
+// Accepting lower values undoes forged gossip. The probe carried the recorded incarnation and heartbeat. If they
+// had been plausible, the member would have raised its own to refute them. A lower reply therefore shows that the
+// record was false.
 func (g *Gossip) adoptVersionFromDirectAck(h *header) {
 	m := g.findMember(h.from.id)
 	v := h.from.version
@@ -135,10 +135,10 @@ func (g *Gossip) probeToVerifyVersion(m *member, addr string, claimed version) {
 }
 
 // mergeAndAppendReply merges the received entry e, and appends to b what the sender should learn about that member.
-// To keep two nodes from replying to each other forever, each step allows fewer kinds of content:
+// To keep two nodes from replying to each other forever, each successive reply may contain less:
 //   - A ping is answered with newer versions, metadata, and requests for missing metadata.
 //   - A direct or indirect ack is answered with metadata and requests.
-//   - A delta is answered with metadata only.
+//   - The answer to an ack (kindDelta) is answered with metadata only.
 func (g *Gossip) mergeAndAppendReply(b []byte, e *entry, k messageKind) []byte {
 	rel := g.mergeEntry(e)
 	if rel == noReplyNeeded || len(b) > maxReplyBytes {
@@ -218,9 +218,9 @@ func (g *Gossip) hasPlausibleVersion(m *member, e *entry) bool {
 	}
 	ahead := maxIncarnationJump
 	if m == g.self {
-		// Allow twice the usual incarnation jump in gossip about this node itself. A peer whose clock is ahead
-		// accepts higher incarnations than this node does. This node must accept such a false entry too, in order
-		// to refute it.
+		// Allow twice the usual incarnation jump in gossip about this node itself. A peer whose clock is ahead may
+		// believe a false incarnation that this node would normally ignore as too high. If this node ignored the
+		// claim, it would never refute it.
 		ahead *= 2
 	}
 	return e.incarnation <= known+ahead && e.heartbeat <= heartbeat

@@ -83,7 +83,8 @@ func (c *Cluster) recordedMutations() (all []check.CRDTChange, keys map[string]b
 }
 
 // mayDiscardMutations reports whether the call o may have deleted, overwritten or expired the counter, set or map
-// at its key. A Put that writes back a state read earlier loses nothing, unless its TTL runs out.
+// at its key. A causal Put of a previously read state discards nothing unless it expires, because it replaces only
+// the mutations that it already contains.
 func mayDiscardMutations(o *Op, now time.Duration) bool {
 	if o.Kind == check.Get || o.Outcome == check.NotApplied {
 		return false

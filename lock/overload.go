@@ -25,9 +25,9 @@ const (
 // isOverloaded reports whether the queue has an overload mark that has not yet expired.
 func (f queueFlags) isOverloaded() bool { return run.Now().UnixMilli() < f.overloadedUntil }
 
-// markOverloadIfTurnMissed marks the queue as overloaded if this waiter advanced from far back, but timed out just
-// before its turn. Such a queue is moving but too long. Other timeouts prove nothing, since a short deadline or a
-// slow holder can cause them. The mark is written when the waiter leaves the queue.
+// markOverloadIfTurnMissed marks the queue as overloaded if this waiter was once far from the head of the queue,
+// and timed out close to it. Such a queue is moving but too long. Other timeouts prove nothing, since a short
+// deadline or a slow holder can cause them. The change is stored only when the waiter leaves the queue.
 func (c *contender) markOverloadIfTurnMissed(ctx context.Context) {
 	if ctx.Err() == context.DeadlineExceeded && c.wasFarFromHead && c.queue.waitersAhead < protectedWaiters {
 		lifetime := min(run.Since(c.began), maxOverloadDuration)
@@ -81,8 +81,8 @@ func (c *contender) leaveQueueAndWaitUntilEmpty(ctx context.Context) error {
 	}
 }
 
-// shouldInheritOverloadFlag reports whether the queue ahead of this waiter's queue is marked as overloaded while
-// its own is not yet. The waiter then copies the mark, which spreads it along the lock's chain of queues.
+// shouldInheritOverloadFlag reports whether this waiter should mark its queue as overloaded. A lock with many
+// waiters has a chain of queues, and the overload flag spreads from each queue to the next.
 func (c *contender) shouldInheritOverloadFlag() bool {
 	return c.queueAhead.isOverloaded() && !c.queue.isOverloaded()
 }

@@ -23,9 +23,9 @@ const (
 // target gets batches as large and as often as its Credit allows. A Handoff holds only counts. The hints themselves
 // are on disk.
 //
-//	Admit ── Kept ──> pending ── Due ──> busy ── Answered ──> pending, or nothing left
-//	  │ no space                           └──── Failed ────> pending, later
-//	  └──> a mark instead
+// Call Admit before storing a hint, and Kept afterwards. If Admit finds no space, mark the hint's partition for
+// repair instead, and call Marked. Due picks the target of the next batch. Report the batch's result with Answered,
+// or with Failed, which schedules a retry.
 type Handoff struct {
 	limit   int64
 	targets map[uint64]*handoffTarget

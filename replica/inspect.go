@@ -9,17 +9,17 @@ import (
 )
 
 // OpCondition asks which data a member lacks and which hints it stores. The request is encoded as for OpRead, and
-// the reply is a ConditionReply. With the special key "g", the member appends a checksum of its access-control
-// grants.
+// the reply is a ConditionReply. The request's key serves as an option: "g" asks the member to append a checksum of
+// its access-control grants.
 const OpCondition Op = 46
 
 // A ConditionReply reports which data a member lacks and which hints it stores for other members. The encoding is,
 // with sizes in bytes:
 //
-//	reply head | refuses 1 | length 4 | incomplete, a bit each | needed, a bit each | (UID 8 | hints 4 | partitions 4)*
+//	reply head | refuses 1 | length 4 | Incomplete bitmap | Needed bitmap | (UID 8 | hints 4 | partitions 4)*
 //
-// The length is the size of each bitmap, or 0 if both are empty. The key count (Keys) is sent in the header's
-// Dot.Stamp, with Dot.Actor set to 1, because older releases reject extra bytes at the end.
+// The length is the size of each bitmap, or 0 if both are empty. Keys cannot be appended, because older releases
+// reject extra bytes. It is sent in Reply.Dot.Stamp instead, and a Reply.Dot.Actor of 1 shows that it is present.
 type ConditionReply struct {
 	Reply
 	// Refuses is set if the member currently rejects writes because its volume is full or its disk is failing or
@@ -116,14 +116,17 @@ const (
 	Reached = 1 + iota
 	// Unreached means that the address is currently unreachable.
 	Unreached
-	// Reaching means that the receiver is still connecting, and the sender should ask again.
+	// Reaching means that the attempt to connect to the sender's address is still running. The sender should ask
+	// again.
 	Reaching
 )
 
 // An ExplainReply holds one member's diagnostics for a key. It does not include the record. The encoding is, with
 // sizes in bytes:
 //
-//	reply head | owner 1 | promised 8 | recorded 8 | (UID 8 | flags 1)*
+//	reply head | Owner 1 | Horizon.Promised 8 | Horizon.Recorded 8 | (UID 8 | flags 1)*
+//
+// Each UID with its flags is one element of Missed.
 type ExplainReply struct {
 	Reply
 	// Owner is set if the member owns the key. Only then is the Horizon field valid.
@@ -136,7 +139,7 @@ type ExplainReply struct {
 
 // A Missed describes an owner that has missed writes to a key or its partition.
 type Missed struct {
-	// Owner is the UID of the owner.
+	// Owner is the UID of the node that missed the writes.
 	Owner uint64
 	// Hint is set if the replying member stores a hint for this owner and key.
 	//
@@ -222,10 +225,11 @@ type Usage struct {
 	// Calls counts the calls that the member has coordinated, plus the replica writes that it has served. Bytes
 	// counts its network traffic plus the bytes written to its write-ahead log.
 	Calls, Bytes int64
-	// CPU is the processor time that the process has used, and may wrap around. It is meaningful only when divided
-	// by Cores, because both fields may be scaled up to express a container's fraction of a core.
+	// CPU is the processor time that the process has used, and may wrap around. Only the ratio CPU/Cores is
+	// meaningful: a member may multiply both fields by 1,000, so that Cores can express a fraction of a core.
 	CPU time.Duration
-	// Cores is the number of available processor cores, scaled by the same factor as CPU. It is 0 if unknown.
+	// Cores is the number of available processor cores, or 0 if unknown. It may be in thousandths of a core; see
+	// CPU.
 	Cores int64
 	// Delay is the recent latency of writes to the member's write-ahead log.
 	Delay time.Duration

@@ -237,8 +237,8 @@ func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
 // Done records that the anti-entropy exchange w has finished, and returns the partitions that need no further
 // repair with any peer.
 //
-// The exchange stopped at endToken. The slice compared lists the partitions that it fully covered, in ascending
-// order. If the caller has removed partitions from w, they are repaired later.
+// The exchange stopped at endToken. The argument named compared holds the partitions that the exchange fully
+// covered, in ascending order. Partitions that the caller has removed from w.Partitions are repaired later.
 func (r *Rota) Done(
 	now time.Time, w ExchangeWork, compared []uint32, reachedRingEnd bool, endToken uint64, recordsRead int,
 ) (repaired []uint32) {
@@ -300,8 +300,8 @@ func (r *Rota) PutOff(now time.Time, w ExchangeWork) (deferred bool) {
 	return true
 }
 
-// Failed records that the exchange w has failed, and schedules a retry. Partitions that the caller has removed from
-// w are deferred to the next repair pass.
+// Failed records that the exchange w has failed, and schedules a retry. To keep some partitions out of the retry,
+// remove them from w.Partitions first. They are then repaired after the others.
 func (r *Rota) Failed(now time.Time, w ExchangeWork) {
 	p := r.peers[w.Peer]
 	p.retryAt = now.Add(exchangeRetryDelay)

@@ -14,13 +14,13 @@ import (
 //
 // A step starts once all owners have answered the previous step with OK.
 //
-// RoundHeal is sent outside a round, by an owner that is about to recover lost data. It makes the other owners
-// reject late copies of the writes that the sender may have acknowledged, so that the recovery misses none. An
-// owner replies Damaged if it has lost data too.
+// RoundHeal is sent outside a round, by an owner that is about to recover lost data from the other owners. A write
+// that the sender acknowledged may still be on its way to them, and the recovery would miss it. RoundHeal makes
+// them reject such late writes. An owner replies Damaged if it has lost data too.
 //
-// RoundFloor keeps tombstone GC from overtaking an undelivered sloppy-quorum hint. It goes to every member before a
-// round. Each member lowers the proposed horizon to below its oldest such hint, returns the result in Dot, and
-// refuses hints that old from then on. The round uses the lowest reply.
+// RoundFloor goes to every member before a round. It keeps the horizon below all undelivered sloppy-quorum hints. A
+// member replies, in Dot, with the proposed horizon, lowered if necessary to below its oldest such hint. From then
+// on it refuses such hints at or below that timestamp. The round uses the lowest reply.
 const (
 	RoundPromise = 1
 	RoundMerge   = 2
@@ -29,10 +29,10 @@ const (
 	RoundFloor   = 5
 )
 
-// A RoundStep asks an owner to perform one step of the protocol that advances the tombstone GC horizon. The
-// encoding is, with sizes in bytes:
+// A RoundStep asks an owner to perform one step of the protocol that advances the tombstone GC horizon. Its fields
+// are encoded in order, with these sizes in bytes:
 //
-//	step 1 | to 8 | epoch 8 | stamp 8 | round 8 | horizon 8 | owners 1 | UID 8 … | partitions, a bit each | actors 8 …
+//	Step 1 | To 8 | Epoch 8 | Stamp 8 | Round 8 | Horizon 8 | owner count 1 | UID 8 … | partition bitmap | actor 8 …
 //
 // The actors are the IDs that the owners currently use in version vectors, as reported in their replies to
 // RoundPromise. Only a RoundRecord carries them, and only if every owner reported one.
@@ -106,14 +106,12 @@ func DecodeRoundStep(b []byte) (RoundStep, error) {
 	return r, nil
 }
 
-// A RoundReply is an owner's reply to one step of a tombstone GC round. The encoding is, with sizes in bytes:
-//
-//	reply head | lost, a bit each
+// A RoundReply is an owner's reply to a [RoundStep]. It is encoded as the head of the Reply, followed by Lost.
 //
 // Lost is a bitmap of partitions, and is set only with status Damaged:
-//   - After a RoundPromise, it lists the partitions in which the owner may lack data. The sender can retry without
-//     them.
-//   - After a RoundHeal, it lists the partitions in which the owner may have lost even synced writes.
+//   - In reply to [RoundPromise], it lists the partitions in which the owner may lack data. The sender can retry
+//     without them.
+//   - In reply to [RoundHeal], it lists the partitions in which the owner may have lost even synced writes.
 type RoundReply struct {
 	Reply
 	Lost []byte

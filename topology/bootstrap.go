@@ -53,10 +53,9 @@ type Survey struct {
 // bootstrapState is the state of a node that is agreeing on the first epoch with other nodes. The votes are in
 // Agent.acceptor and Agent.attempt, as for any epoch.
 //
-//	calling the roll --Expect seeds answer--> gathering --> preparing --> accepting --> learned
-//	   ^     |                                    |             |             |
-//	   |     +--> a member answers: only joins    |             |             |
-//	   +---------------- the voters change -------+-------------+-------------+
+// The node polls the seeds until Terms.Expect of them answer, waits briefly for more nodes, and then runs both
+// phases of Paxos. It starts over if the voters change. If a member of an existing cluster answers, the node stops
+// bootstrapping and only tries to join.
 type bootstrapState struct {
 	rollCall
 	// clusterExists is set once this node has seen an existing cluster. It stays set, so that the node cannot form
@@ -177,8 +176,9 @@ func (a *Agent) withBootstrapBackoff(wait time.Duration) time.Duration {
 
 // proposeFirstEpoch starts Paxos phase 1 for the first epoch.
 //
-// Forming a cluster takes a configured number of votes, q. To make q a majority, the proposer is told that there
-// are 2q−1 voters. That is safe because a node refuses to bootstrap with more seeds than that.
+// Forming a cluster takes q votes, where q is normally Terms.Expect. The Paxos proposer always waits for a
+// majority, so it is told that there are 2q−1 voters. Any two quorums still overlap, because bootstrapVoters allows
+// at most 2q−1 seeds.
 func (a *Agent) proposeFirstEpoch() {
 	a.maxBallotRound = max(a.maxBallotRound, a.acceptor.promised.round) + 1
 	quorum := a.cfg.Terms.Expect

@@ -12,11 +12,15 @@ import (
 // state (Standings), the same format and the same policy. If they do not, or if the delta saves no space, it
 // returns nil. Deltas are sent but never stored. The encoding is, with sizes in bytes:
 //
-//	hash 32 | prev 32 | ring | moving 1 [| since 8 | stamp 8 | ring] | goal N 1
-//	| new intent 1 [| intent blob] | (1, held id string, by 8)* 0 | (id string, member entry)*
+//	SHA-256 of the encoded epoch 32 | Prev 32 | Ring
+//	has Move 1 [| Move.Since 8 | Move.Stamp 8 | Move.To]
+//	GoalN 1 | Intent changed 1 [| Intent blob]
+//	for each Hold: the byte 1 | ID string | By 8
+//	the byte 0
+//	for each new or changed member, in member order: ID string | member entry
 //
-// A ring is encoded as a flag, set if it is relative to base's Move.To, and a blob from ring.AppendDelta. Only new
-// or changed member entries are listed, in member order.
+// Ring and Move.To each consist of a flag and a blob from ring.AppendDelta. The blob is the difference from
+// base.Move.To if the flag is set, and from base.Ring otherwise.
 func encodeDelta(base *Epoch, encoded []byte) []byte {
 	if !base.Movable() || encodedEpochFormat(encoded) != base.Format() {
 		return nil

@@ -17,9 +17,10 @@
 //
 // The first epoch is created by one node ([Bootstrap]), or agreed by nodes with the same seeds and [Terms]. Such
 // nodes poll the seeds (the roll call) and run the same Paxos among the seeds that answer, with a quorum of
-// Terms.Expect. A node votes only while that quorum is more than half of the nodes that the seeds may name, and
-// never after it has heard from a member. The proposed epoch contains all nodes that answer, seeds or not. A vote
-// is lost with its data directory, so any two quorums must share a node that has kept its directory.
+// Terms.Expect. A node votes only while that quorum is a majority of the seeds, counting each silent address as a
+// separate node. It never votes after it has heard from a member. The proposed epoch contains all nodes that
+// answer, seeds or not. A vote is lost with its data directory, so any two quorums must share a node that has kept
+// its directory.
 //
 // # Joining
 //
@@ -32,20 +33,16 @@
 // epoch. A member that has already accepted a write refuses to promise. A join needs every member's promise, so no
 // member has data when the join is agreed.
 //
-//	           promise for a join (durable)
-//	open ---------------------------------------> fenced
-//	  ^                                             |
-//	  |  next epoch learned                         |  waited too long: decides the epoch
-//	  +---------------------------------------------+  itself, as joined if some member has
-//	                                                   accepted that, else without a change
+// The fence survives a restart. If it times out, the member runs Paxos for the epoch itself. It proposes the join
+// if some member has accepted the join, and otherwise an epoch without a change.
 //
 // The fence times out after about 2 s. In a large cluster or after failed joins the timeout grows to 16 s, or to 5
 // s while a read or write is waiting.
 //
 // # Changes while there is data
 //
-// Once there is data, a change needs an epoch that is [Epoch.Movable]. All epochs are Movable from the first such
-// change on. Each member then has a [Standing] with a goal. Joiners and callers only set goals. [Epoch.Advance]
+// Once there is data, a change needs an epoch that gives each member a [Standing] with a goal. Such an epoch is
+// called [Epoch.Movable], and all later epochs are Movable too. Joiners and callers only set goals. [Epoch.Advance]
 // computes the next step towards the goals from an epoch and the members' reports:
 //
 //	Admit, WithChange      begin                 commit               dismiss

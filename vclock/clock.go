@@ -119,7 +119,7 @@ func (c *Clock) Now() uint64 { return max(NewStamp(c.now()), c.last.Load()) }
 // Last returns the highest timestamp issued or observed.
 func (c *Clock) Last() (highestStamp uint64) { return c.last.Load() }
 
-// checkSkew returns a FutureError if the millisecond of stamp is later than now + maxOffset.
+// checkSkew returns a FutureError if stamp is more than maxOffset ahead of now. It compares whole milliseconds.
 func (c *Clock) checkSkew(stamp uint64, now time.Time) error {
 	if stamp>>counterBits <= NewStamp(now.Add(c.maxOffset))>>counterBits {
 		return nil

@@ -37,7 +37,7 @@ func (v Version) Max() Dot {
 	return v.Own
 }
 
-// String formats v.Past, followed by a plus sign and v.Own if that is set.
+// String formats v as "Past + Own", or as just "Past" if Own is zero.
 func (v Version) String() string {
 	if v.Own.IsZero() {
 		return v.Past.String()
@@ -58,9 +58,9 @@ func (s Set) Replace(seen Version, w Sibling) (Set, Version) {
 		past = past.Add(seen.Own)
 	}
 	s = s.Write(seen.Past, w)
-	// Try to record the new write in the client's version vector. Doing so also marks all earlier writes through
-	// the same node as seen. The checks below reject the vector if it then covers a sibling that the client never
-	// read.
+	// Prefer to return a version whose vector includes the new write. But a vector entry also covers all earlier
+	// writes through the same node. If one of those is a sibling that the client never read, the new write goes in
+	// Version.Own instead.
 	past = past.Add(w.Dot)
 	// If the version vector of s has been pruned (see History.Retire), prune the client's version likewise to keep
 	// it short.
@@ -73,7 +73,8 @@ func (s Set) Replace(seen Version, w Sibling) (Set, Version) {
 	return s, Version{Past: past}
 }
 
-// areOlderSiblingsUnseen reports whether every sibling of s, except the newest, is absent from the given history.
+// areOlderSiblingsUnseen reports whether past contains no sibling of s other than the newest. If so, a write based
+// on past does not supersede the older siblings.
 func (s Set) areOlderSiblingsUnseen(past History) bool {
 	for _, other := range s.Siblings[1:] {
 		if past.Contains(other.Dot) {

@@ -24,8 +24,8 @@ const maxBody = 1<<20 + 1
 // cannot have. http.ServeMux would redirect "a//b" and "a/../b" to other keys, so it
 // is not used.
 //
-// The handler applies a write no matter how long it has waited in a socket, for example while the process was
-// suspended, and so may overwrite a newer write. Package gateway refuses such writes.
+// A request can wait in a socket for a long time, for example while the process is suspended. This handler still
+// applies such a stale write, which may overwrite a newer one. Package gateway refuses stale writes.
 func handler(db *kvstore.DB) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		escaped, ok := strings.CutPrefix(r.URL.EscapedPath(), "/kv/")
