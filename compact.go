@@ -12,13 +12,13 @@ import (
 	"example.com/kvstore/internal/erase"
 )
 
-// Compact erases deleted data from the whole cluster. When it succeeds, no file in any member's live data, including
-// write-ahead logs and hints, holds a value that was deleted, overwritten or expired before the call. It leaves other
-// copies alone, such as the archive and backups; see [CompactResult]. It is not needed to free space or to keep reads
-// fast.
+// Compact erases deleted data from the whole cluster. When it succeeds, all values that were deleted, overwritten
+// or expired before the call are gone from the files that the members use, including write-ahead logs and hints. It
+// leaves other copies alone, such as the archive and backups; see [CompactResult]. It is not needed to free space
+// or to keep reads fast.
 //
 // Compact waits about Options.MaxRequest for earlier writes, and then every member rewrites all of its data. Other
-// calls continue and have priority. A key that has such erasable data among its siblings is written again, and so
+// calls continue and have priority. If one of a key's siblings must be erased, the key is written again, and so
 // gets a new version. If progress is not nil, Compact calls it about twice a second, on the caller's goroutine.
 //
 // Compact returns ErrUnavailable if a member is unreachable, and ErrNoSpace if one lacks the space for a compaction.
@@ -47,7 +47,7 @@ type CompactProgress struct {
 	Done float64
 	// Node is the ID of the slowest member. It is empty when the stage is finished.
 	Node string
-	// WaitingFor says what that member is waiting for, if anything.
+	// WaitingFor says what the slowest member is waiting for, if anything.
 	WaitingFor string
 }
 

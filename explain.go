@@ -54,7 +54,8 @@ type ReplicaState struct {
 	// missed.
 	Hints []string
 	// Marks lists the members that have marked this owner's partition for anti-entropy repair, because they could
-	// not store hints for it. Once the owner learns of a mark, it is listed itself until the repair is done.
+	// not store hints for the owner. The list also includes the owner, from when it learns of a mark until the
+	// repair is done.
 	Marks []string
 	// Err is the reason why the replica could not be read, or nil.
 	Err error

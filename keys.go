@@ -173,20 +173,21 @@ var _ Store = (*DB)(nil)
 // If the key is written while fn runs, fn runs again on the new value, up to 8 times, after which Update returns a
 // [ConflictError]. Therefore fn should have no side effects. It may call the DB, but must not write the same key.
 //
-// Updates of a key run one at a time, and a waiting Update fails with ErrTimeout at its deadline. A slow fn blocks
-// other Updates for up to 100 ms, or 500 ms for a causal Update. A second run may block them for twice as long as
-// the first run took. After other slow functions on the same key, the limit may grow to 4 s.
-//
 // By default, Update is atomic, like a call at [Strong]. It never undoes an acknowledged delete, and fn takes
 // effect exactly once in the surviving value, so increments add up. This holds under LastWriterWins at every level
 // that needs a majority or more, and at Strong under any resolver.
 //
-// Update is only causal at lower, local and sloppy levels, under other resolvers, and in a cluster below format 3
-// (see [DB.Upgrade]). It then reads at Options.Read, or at its own level if that is unavailable, and writes with
-// [Replaces]. In the absence of failures, the key's first owner orders such Updates; at a local level, the first
-// owner in the caller's data centre does. However, Updates may succeed on both sides of a network split, or in two
-// data centres. Their values become siblings, which Options.Conflicts resolves. A concurrent delete may be undone,
-// and a rerun of fn may see values that were already replaced.
+// Update is not atomic in other cases, such as at local and sloppy levels, nor in a cluster below format 3
+// (see [DB.Upgrade]). It is then causal: it writes with [Replaces], and so supersedes only what it has read. It
+// reads at Options.Read, or at its own level if that is unavailable. In the absence of failures, the key's first
+// owner orders causal Updates; at a local level, the first owner in the caller's data centre does. However, they
+// may succeed on both sides of a network split, or in two data centres. Their values become siblings, which
+// Options.Conflicts resolves. A concurrent delete may be undone, and a rerun of fn may see values that were already
+// replaced.
+//
+// Updates of a key run one at a time, and a waiting Update fails with ErrTimeout at its deadline. A slow fn blocks
+// other Updates for up to 100 ms, or 500 ms for a causal Update. If fn runs a second time, it may block them for
+// twice as long as its first run took. If earlier Updates of the key were slow, fn may block others for up to 4 s.
 func (db *DB) Update(ctx context.Context, key string, fn func(Item) ([]byte, error), opts ...PutOption) (Item, error) {
 	w := coord.Write{Key: key}
 	if err := applyOptions(&w, opts); err != nil {

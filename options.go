@@ -64,14 +64,16 @@ type Options struct {
 	// its share of the data. If the seeds belong to different clusters, the node joins none of them.
 	Seeds []string
 	// Expect is the number of seeds needed to form a new cluster. The cluster forms when that many seeds reach each
-	// other and none belongs to a cluster yet. Unresponsive seeds get 5 s more, and then every node that responds
-	// becomes a member, seed or not. No node is ready before that. Give all nodes the same Seeds, Expect, N,
-	// Partitions and SloppyQuorum.
+	// other and none belongs to a cluster yet. They wait up to 5 s for the remaining seeds, and then every node
+	// that responds becomes a member, seed or not. No node is ready before that. Give all nodes the same Seeds,
+	// Expect, N, Partitions and SloppyQuorum.
 	//
 	// The best value is the number of seeds. Open rejects a value that is not a majority of the seeds. If DNS names
-	// resolve to too many seeds, the node waits and Ready reports why. Expect may stay set, but that many empty
-	// nodes will form a new cluster if they reach no existing member. It cannot be combined with Bootstrap. With
-	// the default, 0, a node with Seeds only joins an existing cluster.
+	// resolve to so many seeds that Expect is not a majority, the node waits and Ready reports why.
+	//
+	// Expect may stay set after the cluster has formed. However, if enough nodes later start without data and reach
+	// no existing member, they form a second cluster. Expect cannot be combined with Bootstrap. With the default,
+	// 0, a node with Seeds only joins an existing cluster.
 	Expect int
 	// Logger receives messages for operators. If it is nil, nothing is logged. Stored values are never logged. A
 	// slow handler does not block the node: up to 4,096 lines are queued, and further lines are dropped and counted
@@ -79,32 +81,37 @@ type Options struct {
 	Logger *slog.Logger
 
 	// Settings for services whose instances come and go; see docs/service.md. Owners, Persistent and ReplaceAfter
-	// take effect once all live members have the same values. A cluster created by an older version is then
-	// permanently upgraded to data format 4; see DB.Upgrade.
+	// take effect once all live members have the same values. Using them permanently upgrades a cluster created by
+	// an older version to data format 4; see DB.Upgrade.
 
-	// Owners is the number of instances in each data centre that store data and vote on membership. It must be at
-	// least N, and N at least 3. The other instances are standbys, which only coordinate calls. A standby takes
-	// over when an owner calls Shutdown or stays dead. Owners implies Rejoin, and cannot be combined with Bootstrap
-	// or SloppyQuorum. With Expect, all seeds must respond before a cluster forms.
+	// Owners is the number of instances in each data centre that store data and vote on membership. The other
+	// instances are standbys, which only coordinate calls. A standby takes over when an owner calls Shutdown or
+	// stays dead. With the default, 0, all members except proxies store data, and no member is removed
+	// automatically.
 	//
-	// With the default, 0, all members except proxies store data, and no member is removed automatically.
+	// If Owners is set:
+	//   - It must be at least the replica count N, which must be at least 3.
+	//   - Rejoin is implied, and Bootstrap and SloppyQuorum are not allowed.
+	//   - Expect forms a cluster only when all seeds respond.
 	Owners int
 	// Persistent declares that data directories outlive their instances, so that an owner can stop without handing
 	// its data over. If Owners is 0, this is always assumed.
 	Persistent bool
 	// ReplaceAfter is how long the cluster waits before it replaces a dead member, if Owners is set. The default is
 	// 5 minutes. The member's keys have one replica fewer during that time, but too short a time causes its data to
-	// be copied at every reboot. A dead owner is replaced sooner if another owner's Shutdown or a new instance's
-	// Health is waiting for it.
+	// be copied at every reboot. A dead owner is replaced sooner if its absence delays another owner's Shutdown, or
+	// keeps a new instance from passing its Health check.
 	ReplaceAfter time.Duration
 	// StopWithin is the platform's grace period between asking an instance to stop and killing it. The default is
-	// 30 s. The "handover" Limit warns if an owner has too much data to hand over in that time.
+	// 30 s. If an owner has too much data to hand over in that time, it reports a warning in the [Limit] named
+	// "handover".
 	StopWithin time.Duration
 
 	// Continuous backup and restore; see docs/backup.md.
 
-	// Archive, if set, keeps an encrypted backup of the cluster in a bucket, about a second out of date. It uses a
-	// quarter of MemoryBytes up to 64 MiB, or an eighth up to 1 GiB if that is more.
+	// Archive, if set, keeps an encrypted backup of the cluster in a bucket, about a second out of date. Archiving
+	// uses an eighth of MemoryBytes or 64 MiB, whichever is more. That amount is capped at a quarter of MemoryBytes
+	// and at 1 GiB.
 	Archive *Archive
 	// RestoreFrom, if set, loads an archive or backups into a new cluster of any size.
 	RestoreFrom *RestoreFrom
@@ -158,11 +165,14 @@ type Options struct {
 	//
 	// Without Rejoin, Ready fails with ErrJoinRefused on such a node.
 	Rejoin bool
-	// Bootstrap forms a new cluster if this node has no data and no seed belongs to a cluster. That happens at once
-	// if all seeds respond or refuse the connection, and otherwise after 5 s. The node keeps waiting while a seed
-	// rejects its key or certificate. Bootstrap may stay set: a node that lost its disk rejoins if any other member
-	// is running. Set it on one node only, because two such nodes started together form two clusters. Without
-	// Bootstrap, a node with Seeds waits for a seed, and a node without Seeds forms its own cluster.
+	// Bootstrap forms a new cluster if this node has no data and no seed belongs to a cluster. Set it on one node
+	// only, because two such nodes started together form two clusters. It may stay set: a node that lost its disk
+	// rejoins if any other member is running.
+	//
+	// The cluster forms at once if all seeds respond or refuse the connection, and otherwise after 5 s. It does not
+	// form while a seed rejects this node's key or certificate.
+	//
+	// Without Bootstrap, a node with Seeds waits for a seed, and a node without Seeds forms its own cluster.
 	//
 	// Prefer Expect. If the bootstrap node loses its disk and reaches no other member, it serves as a second
 	// cluster until a member contacts it. It then stops with ErrJoinRefused, whose message explains how to rejoin.
@@ -189,14 +199,16 @@ type Options struct {
 	// cluster's.
 	N int
 	// Zone and DataCenter describe the node's location. Each data centre has N replicas of every key, in different
-	// zones where possible. Zones of unequal size load their nodes unequally. The levels LocalOne, LocalQuorum and
-	// EachQuorum refer to data centres. DataCenter can change only in a cluster of one member. To change Zone, see
-	// Weight.
+	// zones where possible. Zones of unequal size load their nodes unequally. The consistency levels LocalOne,
+	// LocalQuorum and EachQuorum count replicas per data centre.
+	//
+	// Restarting a member with a different Zone rebalances the data. DataCenter can change only in a cluster of one
+	// member.
 	Zone, DataCenter string
 	// Weight is this node's share of the data relative to other nodes. The default is 1.
 	//
-	// Restarting a member with a different Weight, Proxy or Zone rebalances the data. Restarting it with unchanged
-	// options does not undo a DB.Change.
+	// Restarting a member with a different Weight, Proxy or Zone rebalances the data. A weight or zone set at run
+	// time with DB.Change stays in effect if the member restarts with unchanged options.
 	Weight float64
 	// Proxy makes this node a member that stores no data and only coordinates calls.
 	Proxy bool
@@ -217,11 +229,12 @@ type Options struct {
 	// Indexes and filters may use nearly half of the budget. They need about 2 bytes per key with 100-byte values,
 	// and 8 with 1 kB values. If they do not fit, a Get needs two disk reads.
 	//
-	// The queue for a slow peer may exceed the budget by a 64th or by 16 MiB, whichever is more. A budget below 64
-	// MiB does not cover the overhead of the process.
+	// The send queue for a slow peer may exceed the budget by MemoryBytes/64 or by 16 MiB, whichever is more. A
+	// budget below 64 MiB does not cover the overhead of the process.
 	//
-	// MemoryBytes also limits the write-ahead log segments and the space reserved for a full volume. These take a
-	// few MB of disk at first, and grow with writes to about a quarter of MemoryBytes.
+	// MemoryBytes also limits two uses of disk space: the write-ahead log segments, and a reserve that lets the
+	// node flush when the disk is full. These take a few MB at first, and grow with writes to about a quarter of
+	// MemoryBytes.
 	MemoryBytes int64
 	// HintBytes limits the disk space for hints, the writes that this node keeps for a peer that missed them. The
 	// limit applies per peer, and the default is 64 MiB. No hints are stored beyond the limit, or while the
@@ -264,9 +277,9 @@ type Options struct {
 	// GossipInterval is the time between rounds of gossip. The default is 1 s. A shorter interval detects failures
 	// sooner, and causes proportionally more traffic.
 	GossipInterval time.Duration
-	// SuspectAfter is how long a member may fail to answer before it is suspected. The default is 5 s, and gossip waits
-	// at least three times GossipInterval. A suspect is declared dead after the same time again, or later in a cluster
-	// of over ten members.
+	// SuspectAfter is how long a member may fail to answer before it is suspected. The default is 5 s. A value
+	// below three times GossipInterval is raised to that minimum. A suspect is declared dead after the same time
+	// again, or later in a cluster of over ten members.
 	SuspectAfter time.Duration
 
 	// Monitoring.
@@ -289,8 +302,8 @@ type Options struct {
 
 	// maxClusterFormat caps the supported cluster format, so that tests can imitate an older release.
 	maxClusterFormat int
-	// abandoned tells the node to move its old data aside and start empty. Open sets it after finding that the
-	// members that stored its previous cluster's data have stopped (cluster.ErrAbandoned).
+	// abandoned tells the node to move its old data aside and start empty. Open sets it if all owners in the node's
+	// previous cluster have stopped (cluster.ErrAbandoned).
 	abandoned bool
 	// envWarnings contains a warning for each environment variable that FromEnv ignored.
 	envWarnings []string
@@ -372,8 +385,8 @@ type optionRow struct {
 	// fromEnv sets the option from its environment variable. It is nil if the option has no variable or needs
 	// special handling.
 	fromEnv func() error
-	// overriddenVariable returns the name of the option's environment variable if the program has set the option to
-	// a different value. Otherwise it returns "".
+	// overriddenVariable returns the name of the option's environment variable if the variable conflicts with the
+	// value that the program has set. Otherwise it returns "".
 	overriddenVariable func() string
 }
 

@@ -79,8 +79,8 @@ func (s *scaler) awaitLeave(ctx context.Context, status kvstore.Status, m *kvsto
 	return nil
 }
 
-// leaveCluster removes this node from the cluster. A node removes itself because another member might briefly see
-// it as down, and remove it without copying the data that only it holds.
+// leaveCluster removes this node from the cluster. Each node performs its own removal, because another member might
+// mistake the node for dead and remove it without copying its data. Writes held only by that node would be lost.
 func (s *scaler) leaveCluster(ctx context.Context, status kvstore.Status) error {
 	stay := 0
 	for _, m := range status.Members {

@@ -41,8 +41,10 @@ func (k Keys) contains(key string) bool {
 	return strings.HasPrefix(key, k.Prefix)
 }
 
-// scan iterates over the keys in s that k selects, including deleted and expired keys. If only k.Prefix is set,
-// scan also yields the keys of groups whose names have that prefix, so that Undo can report them as skipped.
+// scan iterates over the keys in s that k selects, including deleted and expired keys.
+//
+// A Prefix alone does not select the keys in a kvstore.Group whose name has that prefix. scan yields those keys
+// anyway, so that Undo can report them as skipped.
 func (k Keys) scan(ctx context.Context, s *Snapshot) iter.Seq2[kvstore.Item, error] {
 	lo, hi := group.TokenRange("")
 	if k.Group != nil {

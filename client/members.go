@@ -82,7 +82,8 @@ func (m *memberTracker) start() {
 	})
 }
 
-// stop wakes all goroutines blocked in awaitRoutingTable. The links must already have stopped.
+// stop wakes all goroutines blocked in awaitRoutingTable. The goroutines that maintain the connections must already
+// have stopped.
 func (m *memberTracker) stop() {
 	last := *m.table.Load()
 	last.replaced = nil
@@ -158,8 +159,8 @@ func (m *memberTracker) wantedAddrsLocked() (addrs []string) {
 	return append(addrs, m.mu.memberAddrs...)
 }
 
-// applyLayoutLocked records the cluster layout that a node has reported and creates the link's route. It returns an
-// error if the node belongs to another cluster.
+// applyLayoutLocked records the cluster layout that a node has reported over the connection l, and sets l.route so
+// that calls can use the connection. It returns an error if the node belongs to another cluster.
 func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout wire.ClusterLayout, reading time.Duration) error {
 	switch {
 	case m.opts.Cluster != "" && layout.Cluster != m.opts.Cluster:

@@ -9,8 +9,8 @@ const (
 	// repeatWeight is added to recentKeys.score for each call on a recently used key. Every other call subtracts 1,
 	// so the score grows while more than a fifth of the calls repeat a key.
 	repeatWeight = 4
-	// fewKeysScore is the threshold for recentKeys.score above which the client is assumed to use only a few keys.
-	// Every key then counts as hot.
+	// If recentKeys.score, which measures how often calls repeat a key, exceeds fewKeysScore, the client is assumed
+	// to use only a few keys. All keys are then treated as frequently used (hot).
 	fewKeysScore = 64
 )
 
@@ -25,8 +25,9 @@ type recentKeys struct {
 	// Among thousands of keys, second uses are common by chance, and each call outside a bundle needs its own system
 	// calls on all owners.
 	repeated [recentKeySlots]atomic.Bool
-	// score is high while many calls repeat a recent key, and all keys then count as hot. Without it, two hot keys
-	// that collide in the hash table would keep evicting each other and never be detected.
+	// score measures how often calls repeat a recent key. While it is high, all keys are treated as frequently used
+	// (hot). Without it, two hot keys that collide in the hash table would keep evicting each other and never be
+	// detected.
 	score atomic.Int32
 }
 

@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An EncodedCounter is a counter that can be updated without decoding it. Unlike a State it allocates nothing for
-// its request IDs, and an update is little more than one copy of the bytes. It supports only counters with a single
-// writer (actor) and a single running total.
+// An EncodedCounter is a counter that can be updated without decoding it into a [State]. An update is little more
+// than one copy of the bytes, and allocates nothing for the request IDs that the counter keeps to detect retries.
+// The counter must have a single writer (actor) and hold only that writer's total.
 type EncodedCounter struct {
 	b       []byte
 	context vclock.History
@@ -58,9 +58,11 @@ func (c EncodedCounter) See(historyToAdd vclock.History) EncodedCounter {
 	return c
 }
 
-// AppendApplied applies the mutation m, whose unique ID is d, and appends the encoded result to dst. actorEnded
-// identifies the writers that will never write again, whose totals may be combined. Errors and panics are as for
-// State.TakeOver. The counter must come from ParseCounter.
+// AppendApplied applies the mutation m, whose unique ID is d, and appends the encoded result to dst. The counter
+// must come from ParseCounter.
+//
+// A counter keeps one total per writer. If actorEnded reports that a writer will never write again, its total may
+// be moved into the total of d's writer. See [State.TakeOver] for the errors and panics.
 func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) ([]byte, error) {
 	if err := checkApplyPreconditions(CounterKind, c.context, &m, d); err != nil {
 		return nil, err
@@ -72,8 +74,8 @@ func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, acto
 }
 
 // applyWithoutDecoding increments the counter by copying its encoding, replacing the total and appending the
-// request ID. It returns false if the slow path is needed: d is from a new actor, some request was counted twice,
-// or the total overflows.
+// request ID. It returns false if the slow path is needed: d is from a new actor, the counter holds duplicate or
+// too many request IDs, or the total overflows.
 func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, requestID string, d vclock.Dot) (_ []byte, ok bool) {
 	if d.Actor != c.actor || c.requests > MaxRequests {
 		return nil, false
@@ -120,8 +122,9 @@ func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, requestID 
 	return w.b, true
 }
 
-// requestIDRange returns the byte range of the request ID in the encoded increment that starts at offset. The input
-// must have passed ParseCounter, which ensures that the actor index and the ID length take one byte each.
+// requestIDRange returns the byte range of the ID of the request at offset. A request is encoded as a dot, a varint
+// delta and a length-prefixed ID. The input must have passed ParseCounter, which ensures that the dot takes
+// minDotBytes and the length prefix one byte.
 func requestIDRange(requests []byte, offset int) (from, to int) {
 	offset += minDotBytes
 	for requests[offset] >= 0x80 {

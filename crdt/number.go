@@ -2,8 +2,8 @@ package crdt
 
 import "strconv"
 
-// ParseCount parses a plain value that can serve as a count. It accepts an int64 only as strconv.FormatInt writes it,
-// so that a counter can reproduce the text exactly: "7" and "-7" are counts, but "007", "+7" and "7.0" are not.
+// ParseCount parses decimal text as the value of a counter. It accepts an int64 only as strconv.FormatInt writes
+// it, so that a counter can reproduce the text exactly: "7" and "-7" are valid, but "007", "+7" and "7.0" are not.
 func ParseCount(text []byte) (n int64, ok bool) {
 	var buf [len("-9223372036854775808")]byte
 	if len(text) == 0 || len(text) > len(buf) {

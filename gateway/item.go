@@ -52,8 +52,8 @@ func (t *jsonTemplate) extractValues(it kvstore.Item) jsonItem {
 }
 
 func (t jsonTemplate) write(w io.Writer) error {
-	// A plain search for "value":null finds only the placeholders, because inside a JSON string the quotes would be
-	// escaped.
+	// The template has "value":null wherever a value must be inserted. A plain search for that text cannot match
+	// inside a JSON string, where the quotes would be escaped.
 	const (
 		field = `"value":`
 		null  = "null"

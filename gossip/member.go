@@ -74,8 +74,8 @@ type addrAndMeta struct {
 	meta []byte
 }
 
-// A member is this node's mutable record of one cluster member. Its time.Duration fields are points in time,
-// measured in this node's running time.
+// A member is this node's mutable record of one cluster member. Its time.Duration fields are timestamps: each says
+// how long this node had been running at that moment (see runningClock).
 type member struct {
 	version
 	addrAndMeta

@@ -12,8 +12,7 @@ const (
 	MaxMetaBytes    = 512
 	MaxMessageBytes = 64 << 10
 
-	// Each gossip round pings two members with a digest of the member table. maxDigestBytes limits the first ping,
-	// so that it fits in one packet.
+	// maxDigestBytes limits a ping that carries a digest of the member table, so that the ping fits in one packet.
 	maxDigestBytes = 1000
 	// maxShortDigestBytes limits the size of the second ping in each gossip round. It is enough for the recent
 	// updates, or for the whole member table of a small cluster.
@@ -26,11 +25,18 @@ const (
 
 // A messageKind identifies the type of a message. New kinds may only be appended.
 //
-//	A                     B        A          H          M
-//	| -- ping: digest --> |        | -- ask about M --> |          |
-//	| <- ack: newer,      |        | <- ack ----------- | - ping > |
-//	|         wanted ---- |        |                    | < ack -- |
-//	| -- delta: bodies -> |        | <- indirect ack -- |          |
+// Member A gossips with member B as follows:
+//
+//	A -> B  ping          a digest of A's member table
+//	B -> A  ack           B's newer entries, and requests for those it lacks
+//	A -> B  delta         the requested addresses and metadata
+//
+// If B does not answer, A probes it through a third member, C:
+//
+//	A -> C  ping request  C acknowledges it
+//	C -> B  ping
+//	B -> C  ack
+//	C -> A  indirect ack
 type messageKind uint8
 
 const (
@@ -50,10 +56,13 @@ const (
 //
 //	format 1 | kind 1 | nonce 8 | id | addr | incarnation 8 | heartbeat | bodyAt | members | about | extension | entries
 //
+// bodyAt is the heartbeat at which the sender last set its address and metadata, and members is the size of its
+// member table. about is the ID of the target of an indirect probe. The receiver uses the header to update its
+// record of the sender.
+//
 // A number after a name is the field's size in bytes, and such integers are big-endian. The fields id, addr and
 // about have a one-byte length prefix. The extension has a uvarint length prefix, and this version skips it. The
-// other fields are uvarints, and entries fill the rest of the message. A header is merged like an entry about its
-// sender.
+// other fields are uvarints, and entries fill the rest of the message.
 type header struct {
 	kind  messageKind
 	nonce uint64
@@ -68,10 +77,12 @@ type header struct {
 //
 //	length 2 | flags 1 | id | incarnation 8 | heartbeat | bodyAt | addr | metaLength 2, meta
 //
-// The flags hold the state in the low two bits. Bit 2 is set if addr and meta follow. Extra bytes within the length
-// are skipped, so that later versions can add fields. An outdated entry also acts as a request, because the
-// receiver replies with its newer version. No member has incarnation 0, so that value requests everything about the
-// member. The slices of a decoded entry alias the message.
+// The flags hold the state in the low two bits. Bit 2 is set if addr and meta are present. bodyAt is the heartbeat
+// at which the member last set them. Decoders skip any extra bytes at the end of an entry, so that later versions
+// can add fields. The slices of a decoded entry alias the message.
+//
+// An outdated entry also acts as a request, because the receiver replies with its newer version. No member has
+// incarnation 0, so that value requests everything about the member.
 type entry struct {
 	version
 	id     []byte

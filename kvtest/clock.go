@@ -37,7 +37,8 @@ func (k *skewedClock) offsetAt(now time.Duration) time.Duration {
 // now returns the time on the node's wall clock.
 func (n *Node) now() time.Time { return time.Now().Add(n.clock.offsetAt(n.c.Now())) }
 
-// trackClockError wraps clock to record in c.clockError the furthest that any reading has been from the true time.
+// trackClockError wraps clock so that each reading is compared with the true time. The largest difference is kept
+// in c.clockError.
 func (c *Cluster) trackClockError(clock func() time.Time) func() time.Time {
 	return func() time.Time {
 		t := clock()
@@ -49,8 +50,9 @@ func (c *Cluster) trackClockError(clock func() time.Time) func() time.Time {
 	}
 }
 
-// maxClockSkew returns an upper bound on how far two nodes' clocks have differed. Each of the two clocks may be off
-// by the largest error observed. A node that corrects its clock from its peers may add that error a third time.
+// maxClockSkew returns an upper bound on how far two nodes' clocks have differed, which is three times the largest
+// clock error observed. A factor of two covers clocks that are wrong in opposite directions. The rest allows for a
+// node that corrects its time from peers whose clocks are also wrong.
 func (c *Cluster) maxClockSkew() time.Duration {
 	return 3 * min(time.Duration(c.clockError.Load()), 50*365*24*time.Hour)
 }

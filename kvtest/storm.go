@@ -184,7 +184,7 @@ func (s *faultInjector) powerCycleAllNodes() {
 // partitionMinority isolates a random minority of the nodes if mayDisrupt allows it, and reports whether it did.
 func (s *faultInjector) partitionMinority() (injected bool) {
 	if len(s.c.nodes) < 3 {
-		return false // With so few nodes, even one node is not a minority.
+		return false // A minority needs a cluster of at least three nodes.
 	}
 	order := s.Perm(len(s.c.nodes))
 	minority := order[:1+s.IntN((len(order)-1)/2)]
@@ -201,8 +201,8 @@ func (s *faultInjector) partitionMinority() (injected bool) {
 	return true
 }
 
-// mayDisrupt reports whether Storm may inject a fault into node i. It may if a majority of the nodes would stay
-// healthy, and otherwise one time in 20.
+// mayDisrupt reports whether Storm may inject a fault into node i. It returns true if a majority of the nodes would
+// stay healthy. Otherwise it returns true with a probability of 5%.
 func (s *faultInjector) mayDisrupt(i int) bool {
 	harmed := 1
 	all := 0

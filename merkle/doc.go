@@ -30,16 +30,18 @@
 //
 // # Bytes
 //
-// Let n records in 4^D leaves differ in k places, spread at random. Of the nodes of
-// level l, E(l) = 4^l·(1 - (1 - 4^-l)^k) differ, which is about min(4^l, k). Each costs
-// 4·8 bytes and 1 to 3 to ask for; a leaf that differs lists its 1 + n/4^D records with
-// 8 + w bytes each, w being the bytes that tell tokens of a leaf apart; a request has a
-// head of 36 bytes:
+// Suppose that a tree has n records in 4^D leaves, and that k random records differ. At level l, the expected
+// number of differing nodes is E(l) = 4^l·(1 - (1 - 4^-l)^k), or about min(4^l, k). The costs are:
+//   - A differing inner node takes 1 to 3 bytes to request, and 4·8 bytes for its children's digests.
+//   - A differing leaf lists 1 + n/4^D records of 8 + w bytes each, where w bytes distinguish the tokens in a leaf.
+//   - Each request has a 36-byte header.
+//
+// The total number of bytes is:
 //
 //	16 + Σ(l<D) E(l)·34 + E(D)·(2 + (1 + n/4^D)·(8+w)) + 36·requests
 //
-// or about k·(34·(D - log4 k) + 70) bytes. For n = 1,000,000 it is D = 9 and w = 6
-// (TestFigures; those after 1 % with KVSTORE_TORTURE=1):
+// That is about k·(34·(D - log4 k) + 70). TestFigures measures the following for n = 1,000,000, where D = 9 and
+// w = 6. The rows in which more than 1% of the records differ need KVSTORE_TORTURE=1.
 //
 //	differ      requests       bytes   a difference
 //	      0            0          16
@@ -51,9 +53,9 @@
 //	100,000           45   7,992,399             80
 //	    all           90  17,399,848             17
 //
-// The same records as 4096 partitions with a tree each, 10 of them different: 69 kB, of
-// which 64 KiB are roots. A million keys of one token, 10 of them different: 103 kB in
-// 11 requests.
+// If the same records are split into 4096 partitions with one tree each, finding 10 differences takes 69 kB, of
+// which the roots are 64 KiB. If a million keys share one token, finding 10 differences takes 103 kB in 11
+// requests.
 //
 // # Snapshots
 //

@@ -10,7 +10,8 @@ import (
 )
 
 // An anti-entropy exchange compares the partitions that two owners share, and sends each owner the records that it
-// lacks. The initiator drives the exchange:
+// lacks. The initiator drives the exchange. In the diagram, "cut" is a cutoff timestamp, and "floors" are the
+// partitions' tombstone GC horizons.
 //
 //	initiator                             responder
 //	ExchangeOpen: range, cut, floors  ─>  builds its tree of the same range
@@ -23,9 +24,9 @@ import (
 //
 // Either side may shorten the range to what it can compare at once. The remainder needs another exchange.
 //
-// Both sides ignore records newer than the cutoff timestamp ("cut" above). They also ignore tombstones at or below
-// the partition's tombstone GC horizon ("floor" above), because one side may have purged them. With
-// OpenExchange.Above they ignore all records that old. Each record is read again when it is sent.
+// Both sides ignore records newer than the cutoff. They also ignore tombstones at or below the horizon, because one
+// side may have purged them. If OpenExchange.Above is set, they ignore all records at or below the horizon. Each
+// record is read again when it is sent.
 
 // The first byte of an anti-entropy message is one of these kinds.
 const (
@@ -192,8 +193,9 @@ func LowerFloors(gcHorizons []vclock.Dot, peerGCHorizons []FloorRun) {
 //	reply head | session 8 | root 16 | shape 17 | runs 4 | (count 4 | floor 8+8)* | partitions, a bit each, or nothing
 type ExchangeOpened struct {
 	Reply
-	// Session identifies the anti-entropy session. It is 0 if the responder declined because it lags behind in
-	// tombstone GC. The initiator must then ask again, with its GC horizons lowered to those in Floors.
+	// Session identifies the anti-entropy session. It is 0 if the responder declined because some of its tombstone
+	// GC horizons are lower than the initiator's. The initiator must then retry with the lower horizons, which are
+	// in Floors.
 	Session uint64
 	Root    merkle.Digest
 	// Shape describes the responder's Merkle tree, which may cover only the first part of the requested token
@@ -259,7 +261,8 @@ func DecodeAsk(b []byte) (kind byte, session uint64, rest []byte, err error) {
 // the newest write but hold different siblings.
 type Version struct {
 	Dot vclock.Dot
-	// Causal is the digest of a record with a version vector. It is zero for a last-writer-wins record.
+	// Causal is a hash of the whole record, which tells apart records with the same Dot but different siblings. It
+	// is zero for a last-writer-wins record.
 	Causal merkle.Digest
 }
 

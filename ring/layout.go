@@ -34,13 +34,13 @@ type layout struct {
 }
 
 // These constants define the cost that rebalancing minimizes. Moving a replica to an existing node costs slightly
-// more than moving it to a joining node, so ties favour the joining node.
+// more than moving it to a joining node. Among plans with equally many moves, this favours moves to joining nodes.
 const (
 	moveCost               = 1 << 22
 	moveCostToExistingNode = moveCost + 1
 	costPerHop             = 1
-	// pathCostScale makes paths compare by cost first and by hop count second: a path's length is
-	// cost*pathCostScale + hops. No path has this many hops.
+	// pathCostScale makes the shortest-path search in balanceReplicas compare paths by cost first and by hop count
+	// second. A path's length is cost*pathCostScale + hops, and hops is always below pathCostScale.
 	pathCostScale = 1 << 13
 	unreached     = math.MaxInt64
 	epsilon       = 1e-6
@@ -99,9 +99,11 @@ func (l *layout) keepOldOwners(r, old *Ring) {
 	}
 }
 
-// roundReplicaTargets rounds the nodes' fractional replica targets so that their zone's total is preserved. It does
-// this only for zones that are at their minimum or maximum number of replicas. Rounding each node separately would
-// shift replicas between zones, and the next join would have to move them back.
+// roundReplicaTargets rounds each node's target number of replicas up or down, without changing the total of its
+// zone. Rounding each node separately would shift replicas between zones, and the next join would have to move them
+// back.
+//
+// It applies only to zones that may hold a range of totals, and whose target is at either end of that range.
 //
 // Nodes that already hold more replicas are rounded up first. On a tie, joining nodes go first.
 func (l *layout) roundReplicaTargets() {
@@ -200,8 +202,8 @@ func scaleIndex(i, newLen, oldLen int) int { return int(int64(i) * int64(newLen)
 // fillEmptySlots adds owners to every partition that has too few, within the zone and data centre limits. It
 // prefers joining nodes, and then the node furthest below its target replica count.
 //
-// Because zones nest within data centres, this greedy choice minimizes the cost of the moves. It may leave the load
-// unbalanced.
+// This greedy choice gives each partition its cheapest owners, but may leave the load unbalanced. An early choice
+// never rules out a cheaper result, because the limits are nested: each zone lies within one data centre.
 func (l *layout) fillEmptySlots() {
 	fits := make([]bool, len(l.domains.dc))
 	for p := range l.partitions {

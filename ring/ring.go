@@ -117,7 +117,7 @@ func (r *Ring) Replicated() bool { return r.n > 1 || r.r > 1 }
 // Nodes returns the nodes sorted by ID. The slice must not be modified.
 func (r *Ring) Nodes() []Node { return r.nodes }
 
-// Partition returns the partition of a token: its top log2(Q) bits.
+// Partition returns the partition of a token. In a ring of 2^k partitions, that is the token's top k bits.
 func (r *Ring) Partition(token uint64) int { return int(token >> r.shift) }
 
 // Range returns the first and the last token of partition p.

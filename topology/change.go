@@ -118,7 +118,7 @@ func (e *Epoch) PlanMove() (*Epoch, ring.Report, error) {
 }
 
 // WithHolds returns a successor epoch that postpones moving data to the given joining nodes (see [Hold]). holderUID
-// identifies the member that requests this. Its earlier holds are released.
+// identifies the member that requests this. The list replaces any that the same member gave earlier.
 func (e *Epoch) WithHolds(holderUID uint64, postponedJoinerIDs []string) (*Epoch, error) {
 	d := e.newBuilder()
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == holderUID || slices.Contains(postponedJoinerIDs, h.ID) })
@@ -131,8 +131,8 @@ func (e *Epoch) WithHolds(holderUID uint64, postponedJoinerIDs []string) (*Epoch
 	return d.finish()
 }
 
-// WithIntent returns a successor epoch that stores the given opaque bytes as its Intent. Members can use them to
-// agree on a task that only one member should perform.
+// WithIntent returns a successor epoch that carries the given caller-defined bytes in its Intent field. Since the
+// members agree on only one successor of an epoch, a member can use the field to claim a task for itself.
 func (e *Epoch) WithIntent(intent []byte) (*Epoch, error) {
 	d := e.newBuilder()
 	d.Intent = bytes.Clone(intent)

@@ -24,10 +24,11 @@ const (
 	maxHello    = 4 << 10
 	helloHeader = len(magic) + 2
 	nonceBytes  = 32
-	helloFixed  = 2 + nonceBytes // flags and nonce
+	helloFixed  = 2 + nonceBytes // size of a hello's flags and nonce
 
 	flagHasKey = 1
-	// flagClient is set by a dialer that is a client, and by an acceptor that supports clients.
+	// flagClient, when sent by the dialing side, means that it is an application client and not a node. When sent
+	// by the accepting side, it means that the node supports such clients.
 	flagClient = 2
 	// flagTrimsSecrets means that the sender ignores whitespace around keys and tokens.
 	flagTrimsSecrets = 4

@@ -68,7 +68,7 @@ type streamEndpoint struct {
 	count      trafficCounters
 	coalescer  writeCoalescer
 	goroutines sync.WaitGroup
-	// queuedForClients counts the queued reply bytes that are charged to the memory limit which all clients share.
+	// queuedForClients is how many bytes of the clients' shared memory limit are taken up by queued replies.
 	queuedForClients atomic.Int64
 
 	mu struct {
@@ -93,7 +93,8 @@ func (e *streamEndpoint) Dial(addr string, h Handler) Conn {
 	defer e.mu.Unlock()
 	if e.mu.closed {
 		c.closeWithError(ErrShutdown)
-		// The goroutine is not tracked, because nothing waits for an endpoint that is already closed.
+		// The goroutine is not added to e.goroutines, because nothing waits for that group once the endpoint is
+		// closed.
 		go h.Closed(c, wrapErrDown(ErrShutdown))
 		return c
 	}
@@ -200,7 +201,8 @@ func (c *streamConn) runAcceptorHandshake(nc net.Conn) (net.Conn, error) {
 	}
 	who.handshakeDone = true
 	who.prefix = nil
-	if sc == who { // Without TLS, reads and writes go straight to the socket.
+	if sc == who {
+		// The handshake added no TLS layer, so drop the sniffing wrapper and use the socket directly.
 		return nc, nil
 	}
 	return sc, err

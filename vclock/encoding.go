@@ -204,7 +204,8 @@ func EncodedDots(encodedSet []byte) (oldest, newest Dot, err error) {
 // decodeLastWriterWinsSet decodes a set that holds a single last-writer-wins write, without allocating. It returns false if b
 // is anything else.
 func decodeLastWriterWinsSet(b []byte) (Sibling, bool) {
-	const header = 2 + dotBytes // The version vector is empty, so its length takes one byte.
+	// The header holds the format byte, one byte for the length of the empty version vector, and the floor dot.
+	const header = 2 + dotBytes
 	if len(b) < header+1+minSiblingBytes || b[0] != format || b[1] != 0 || b[header] != 1 {
 		return Sibling{}, false
 	}

@@ -26,7 +26,8 @@ type trackedKey struct {
 	// firstChecksum is the checksum of the key's first value. Later values are the same bytes after a "version N"
 	// line.
 	firstChecksum checksum
-	// puts is the last version generated, and acked is the last version acknowledged, or 0. Versions start at 1.
+	// puts counts the values generated for this key, which are numbered from 1. acked is the number of the last
+	// value whose write was acknowledged, or 0.
 	puts, acked int
 	// unknownOutcome lists the versions after acked that may or may not have been stored.
 	unknownOutcome []int
