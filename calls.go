@@ -71,8 +71,10 @@ func levelFromOptions[Option any](opts []Option, fallback Consistency) Consisten
 // A GetOption is an option for [DB.Get] and other reads. Only this package can implement it.
 type GetOption interface{ getOption() }
 
-// A PutOption is an option for [DB.Put] and [DB.Update]. Changes of counters, sets and maps accept the level and
-// expiry options, and reject the others with ErrInvalid. Only this package can implement it.
+// A PutOption is an option for [DB.Put] and [DB.Update]. Only this package can implement it.
+//
+// Methods that modify a counter, set or map accept a PutOption that sets the consistency level or the expiry. They
+// reject any other with ErrInvalid.
 type PutOption interface {
 	ChangeOption
 	putOption()
@@ -245,9 +247,9 @@ func WithSession(ctx context.Context) context.Context { return session.NewContex
 
 type ttlIfNoneOption time.Duration
 
-// TTLIfNone makes a counter, set or map expire d after this change, unless it already has an expiry. When passed
-// with every change, TTLIfNone counts from the first change, whereas [TTL] counts from the latest. If a call has
-// both options, the last one applies.
+// TTLIfNone makes a counter, set or map expire d after this change, unless it already has an expiry. If every
+// change passes TTLIfNone, the value expires d after the first change. With [TTL], it would expire d after the
+// latest. If a call has both options, the last one applies.
 func TTLIfNone(d time.Duration) ChangeOption { return ttlIfNoneOption(d) }
 
 func (ttlIfNoneOption) counterOption() {}
@@ -273,8 +275,8 @@ func (unchangedOption) changeOption()  {}
 func (clientOptions) counterOption()   {}
 func (clientOptions) changeOption()    {}
 
-// buildMutation completes m with the CRDT kind and field from p and with the options in opts. It also returns the
-// consistency level that opts select.
+// buildMutation returns m with its target (the CRDT kind and map field) set from p, and with opts applied. It also
+// returns the consistency level that opts select.
 func buildMutation[Option any](p crdtLocation, m crdt.Mutation, opts []Option) (crdt.Mutation, Consistency, error) {
 	m.Kind = p.kind
 	m.Field = p.field
@@ -343,8 +345,8 @@ func levelNames(separator string) (names []string) {
 	return names
 }
 
-// An unknownLevelError is returned by ParseConsistency. Its message lists only the valid levels, because the caller
-// adds the name of the flag or parameter.
+// An unknownLevelError is returned by ParseConsistency. Its message just lists the valid levels. The caller is
+// expected to say which flag or parameter was wrong.
 type unknownLevelError struct{}
 
 func (unknownLevelError) Unwrap() error { return ErrInvalid }

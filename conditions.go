@@ -33,7 +33,8 @@ const (
 	// polls while the quorum is lost. Each poll contacts all members, so this keeps the node's request rate
 	// independent of the cluster's size.
 	outagePollDelayPerMember = 300 * time.Millisecond
-	// startupGrace is how long a node may stay not ready, as it does while starting, before it logs an error.
+	// startupGrace is how long a node waits before it logs that it is not ready. The delay keeps a normal start
+	// from logging an error.
 	startupGrace = time.Minute
 	// fullStopGrace is how long a node waits before it logs a lost quorum, if all missing members announced their
 	// shutdown. The delay lets a whole cluster shut down without logging an error.
@@ -44,8 +45,8 @@ const (
 // stop.
 func (db *DB) logConditions() {
 	log := condition.Log{Logger: db.life.Logger}
-	// polled holds the problems that the last poll of the members found and that this node cannot detect locally.
-	// confirmed is the subset that the poll before it also found.
+	// polled holds the problems found by the last poll of the members, except those detected locally. confirmed
+	// holds those of them that two polls in a row have found.
 	var polled, confirmed []condition.Condition
 	polledAt := run.Now()
 	outage := outageTracker{poll: func() []condition.Condition { return db.currentConditions(backgroundStatus) }}
@@ -67,9 +68,9 @@ func (db *DB) logConditions() {
 	}
 }
 
-// An outageTracker polls the members while the quorum is lost, so that the log agrees with DB.Status. Only a poll
-// reveals whether a returning member still has its data, and how recent the archive is. The advice for recovery
-// depends on the latter.
+// An outageTracker polls the members while the quorum is lost, so that the log agrees with DB.Status. Without a
+// poll, this node cannot tell whether a returning member still has its data. It also cannot tell how recent the
+// archive is, which determines how the operator is advised to recover.
 type outageTracker struct {
 	poll           func() []condition.Condition
 	suspectedSince time.Time // when this node first saw the quorum as lost; zero while it sees a quorum
@@ -79,8 +80,8 @@ type outageTracker struct {
 	noQuorum, down []condition.Condition
 }
 
-// addOutageConditions returns the locally detected conditions, preceded by what polling the members has revealed about a lost
-// quorum. It polls the members if a poll is due.
+// addOutageConditions prepends the warnings about a lost quorum, if any, to the locally detected problems. It first
+// polls the members if a poll is due.
 func (o *outageTracker) addOutageConditions(local []condition.Condition, memberCount int) []condition.Condition {
 	if conditionsNamed("not-ready", local) != nil {
 		// This node is not ready, so it does not know the other members' state. Keep the last known outage, because
@@ -122,8 +123,8 @@ func conditionsNamed(name string, all []condition.Condition) (named []condition.
 
 func (db *DB) conditionCheckDelay() time.Duration {
 	if db.cluster.View() == nil {
-		// Check more often until the node has joined. A node that replaces a lost disk may rebuild its data within
-		// a second, and the usual interval could miss that rebuild.
+		// Check the status more often until the node has joined. A node that replaces a lost disk may rebuild its
+		// data within a second, so at the usual interval the rebuild might never be logged.
 		return conditionCheckInterval / 6
 	}
 	return conditionCheckInterval
@@ -141,8 +142,8 @@ func (db *DB) isFirstLiveMember() bool {
 	return v != nil && db.cluster.Ready() && slices.IndexFunc(v.Nodes, func(n cluster.Node) bool { return n.Up() }) == int(v.Self)
 }
 
-// pollConditions polls the members, and returns in found the problems that are not already listed in local.
-// confirmed is the subset that the previous poll also found, which filters out momentary problems.
+// pollConditions polls the members for problems, and omits those already detected locally. A problem is confirmed
+// if the previous poll found it too, which filters out momentary problems.
 func (db *DB) pollConditions(local, previous []condition.Condition) (found, confirmed []condition.Condition) {
 	for _, c := range db.currentConditions(backgroundStatus) {
 		if slices.ContainsFunc(local, c.IsSameAs) {
@@ -248,8 +249,8 @@ func (r *statusReport) clusterConditions() (all []condition.Condition) {
 		}
 		all = append(all, c.WithLevel(slog.LevelError))
 	case r.trouble != nil && (silent == 0 || r.view.Policy.Owners > 0):
-		// Log the membership advice as its own warning. This is skipped if members are unreachable and
-		// Options.Owners is not set, because the warnings about those members then include the advice.
+		// Log the problem with the membership as a separate warning. Without Options.Owners, do so only if all
+		// members are reachable, because the warning about an unreachable member already describes the problem.
 		all = append(all, condition.NewWarning("membership", "the membership needs attention",
 			"the membership no longer needs attention", r.trouble).WithGracePeriod(cluster.RollingRestartPause))
 	}

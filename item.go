@@ -107,7 +107,8 @@ var (
 	LastWriterWins Resolver
 	// KeepSiblings keeps concurrent values and returns them in Item.Siblings. Item.Value is the sibling with the
 	// latest timestamp. A Put without Replaces supersedes nothing, and only adds a sibling. A Delete without
-	// Replaces first reads the key, at Options.Read or else at its own level, and deletes the values that it read.
+	// Replaces first reads the key, and deletes the values that it read. The read uses the consistency level
+	// Options.Read, and falls back to the Delete's level if that fails or is slow.
 	KeepSiblings = Resolver{name: "keep siblings"}
 )
 

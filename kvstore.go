@@ -110,8 +110,8 @@ func openAbsolute(dir string, o *Options) (*DB, error) {
 	}
 	again := *o
 	again.abandoned = errors.Is(reopen, cluster.ErrAbandoned)
-	// The node's old membership is no longer valid. On this second start, it sets its data aside and joins as an
-	// empty node.
+	// The node's old membership is no longer valid. Restart the node, so that it sets its data aside and joins as
+	// an empty node.
 	return startNode(dir, &again)
 }
 
@@ -240,10 +240,11 @@ func (db *DB) Addr() string { return db.cluster.Addr() }
 // cluster, use [DB.Shutdown].
 //
 // Close finishes its clients' calls and redirects the clients to other nodes. It then gives connected members a
-// second to collect their replies, waits for running calls (each at most MaxRequest), syncs, and releases all
-// goroutines, locks and files. If that takes long, it logs why. A log handler or EventListener that hangs is
-// abandoned after two seconds, and keeps its goroutine until it returns. Calling Close again returns the same
-// error.
+// second to receive the replies to their pending requests. Finally it waits for running calls (each at most
+// MaxRequest), syncs, and releases all goroutines, locks and files.
+//
+// If closing takes long, Close logs why. A log handler or EventListener that hangs is abandoned after two seconds,
+// and keeps its goroutine until it returns. Calling Close again returns the same error.
 //
 // Close may be called from an Update function or a loop over Scan, and does not wait for them. It must not be
 // called from a merge function or an EventListener.
@@ -258,9 +259,9 @@ func (db *DB) Close() error {
 	return db.drainAndClose(0, func() { db.lastUploadErr = db.closeArchive(context.Background(), lastUploadTimeout) })
 }
 
-// drainAndClose gives running calls up to drainTimeout to finish, and then closes the node. Only after that wait
-// does it tell its peers that it is closing. Telling them stops membership updates, which the running calls may
-// need.
+// drainAndClose gives running calls up to drainTimeout to finish, then tells the peers that this node is closing,
+// and closes it. The order matters: the running calls may need membership updates, which peers do not send to a
+// closing node.
 func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error {
 	db.waitAndLogIfSlow("calls of clients", db.clients.Drain)
 	if db.life.Calls.RefuseNewCalls() {
@@ -323,11 +324,13 @@ func (db *DB) beginCall(ctx context.Context) error {
 // calls keep working until the node closes.
 //
 //   - A standby closes almost immediately.
-//   - With Options.Owners, an owner hands its data over at full speed to a standby, or to the other owners if at
-//     least N remain. If neither is possible, it waits for a standby.
+//   - With Options.Owners, an owner hands its data over at full speed to a standby, or to the other owners if
+//     enough remain to hold all N replicas. If neither is possible, it waits for a standby.
 //   - With Options.Persistent, or without Owners, an owner keeps its data. Owners then close one at a time, each
-//     when the others are up to date. If all are stopping or most are down, the node closes at once. Before format
-//     4 (see [DB.Upgrade]), owners do not take turns, and wait as in [DB.AwaitSafeToStop].
+//     when the others are up to date. If all are stopping or most are down, the node closes at once.
+//
+// Owners take turns only if the cluster has data format 4 or later (see [DB.Upgrade]). With an older format, they
+// wait as in [DB.AwaitSafeToStop].
 //
 // With Options.Archive, Shutdown reserves 5 s, but at most half of its time, for a final upload, and fails if the
 // upload fails. If all owners are stopping, the upload replaces the handover.

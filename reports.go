@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/report"
 )
 
-// HotKeys returns the cluster's 100 busiest keys and groups over about the last minute. It covers calls through
-// every protocol. A member that cannot report is named in the result, and is not an error.
+// HotKeys returns the cluster's 100 busiest keys and key groups (see [Group]) over about the last minute. It covers
+// calls through every protocol. A member that cannot report is named in the result, and is not an error.
 func (db *DB) HotKeys(ctx context.Context) (list report.List[report.HotKey], err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
 		list, err = db.inspect.HotKeys(ctx, prefixesReadableByCaller(ctx))
@@ -21,8 +21,8 @@ func (db *DB) HotKeys(ctx context.Context) (list report.List[report.HotKey], err
 }
 
 // SlowCalls returns the cluster's latest calls that took more than 100 ms or failed, and what they waited for. Each
-// member keeps up to 128 of both kinds for an hour. A missing key or an unmet write condition does not count as a
-// failure. A member that cannot report is named in the result, and is not an error.
+// member keeps up to 128 slow calls and 128 failed calls for an hour. A missing key or an unmet write condition
+// does not count as a failure. A member that cannot report is named in the result, and is not an error.
 func (db *DB) SlowCalls(ctx context.Context) (list report.List[report.SlowCall], err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
 		list, err = db.inspect.SlowCalls(ctx, prefixesReadableByCaller(ctx))
@@ -31,9 +31,10 @@ func (db *DB) SlowCalls(ctx context.Context) (list report.List[report.SlowCall],
 	return list, err
 }
 
-// Usage returns the cluster's keys and bytes by prefix, and its largest keys and groups. By default it estimates
-// them from a sample, in about a second. It reads one replica of each key, and needs no quorum. A member that cannot
-// report is named in the result, and other owners take its place. o may be nil.
+// Usage reports how many keys and bytes the cluster stores under each key prefix. It also lists the largest keys
+// and key groups (see [Group]). By default it estimates these from a sample, in about a second. It reads one
+// replica of each key, and needs no quorum. A member that cannot report is named in the result, and other owners
+// take its place. o may be nil.
 func (db *DB) Usage(ctx context.Context, o *report.UsageOptions) (report.Usage, error) {
 	return usage.Collect(o, func(q usage.Query) (usage.QueryResult, error) { return db.runUsageQuery(ctx, q) })
 }

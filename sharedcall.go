@@ -11,17 +11,18 @@ import (
 	"example.com/kvstore/report"
 )
 
-// A sharedCall is the context for store calls that execute a batch of Redis commands. It makes the node's metrics
-// count the individual commands instead of those calls. It implements bridge.SharedCall.
+// A sharedCall is the context in which a batch of Redis commands runs. One store call may serve many of the
+// commands, so the context makes the node's metrics count commands instead of store calls. It implements
+// bridge.SharedCall.
 type sharedCall struct {
 	context.Context
-	// watch times the whole batch of Redis commands. It takes its call kind and consistency level from the batch's
-	// last write, or from the last read if nothing was written.
+	// watch times the whole batch of Redis commands. It also holds the labels for the metrics: the kind and
+	// consistency level of the batch's last write, or of the last read if nothing was written.
 	watch stopwatch
 	// keys holds the keys of the last GetMany or Apply made with this context.
 	keys []string
-	// reads and writes count the operations and failures that the store calls have already added to the node's
-	// metrics. RecordCommand skips that many increments, so that no Redis command is counted twice.
+	// reads and writes keep Redis commands from being counted twice in the node's metrics. They hold how many
+	// operations and failures the store calls have already counted. RecordCommand counts only the excess.
 	reads, writes struct{ calls, failures int }
 	// took is how long the batch of Redis commands ran. It is valid once ended is set.
 	took  time.Duration
@@ -55,7 +56,8 @@ func (c *sharedCall) Value(key any) any {
 // each key of that call.
 func (c *sharedCall) recordStoreCall(s *stopwatch, results []error) {
 	if len(results) == 1 && errors.Is(results[0], bridge.ErrNoBallot) {
-		// Ignore this attempt. It is not in the node's metrics, and the caller will repeat it without Paxos.
+		// Ignore an update that was refused because it cannot use Paxos. The node's metrics have not counted it,
+		// and the Redis server will run the command again without Paxos.
 		return
 	}
 	if s.call.isWrite() || !c.watch.call.isWrite() {
@@ -106,8 +108,8 @@ func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duratio
 	}
 }
 
-// keepOnlyDelayedKeys reduces c.keys to a few keys for which a delay was recorded. Each command of a slow batch
-// searches c.keys for the cause of the slowness, which would be expensive with the full list.
+// keepOnlyDelayedKeys reduces c.keys to a few keys on which this node had to wait during the batch. The slow-call
+// log looks these keys up to explain each slow command, and looking up all keys would be expensive.
 func (c *sharedCall) keepOnlyDelayedKeys() {
 	const maxKept = 4
 	db := c.watch.db

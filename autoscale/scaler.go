@@ -32,8 +32,8 @@ type scaler struct {
 	// epochSeen is when this member last saw the cluster's configuration change. The cool-down between scaling
 	// decisions counts from then. intentSeen is when it last saw the agreed scaling state change.
 	epochSeen, intentSeen time.Time
-	// owners lists the members that owned data when the cluster's configuration was last read. Comparing against it
-	// keeps the arrival or departure of a member without data from restarting the cool-down.
+	// owners lists the members that owned data when the cluster's configuration was last read. It is used to
+	// recognize changes that affect only standbys, which do not restart the cool-down.
 	owners []ring.Node
 
 	// lastProgress is when the addition or removal of a node was last seen to make progress.
@@ -43,8 +43,10 @@ type scaler struct {
 }
 
 // Run takes part in autoscaling until ctx is done or db is closed, and then returns nil. Call it once on every
-// member, including proxies. The node need not be ready. Run fails with kvstore.ErrInvalid if the policy is
-// invalid, or as soon as Policy.Max is below the cluster's N. It logs all other errors and continues.
+// member, even one that stores no data (kvstore.Options.Proxy). The node need not be ready.
+//
+// Run fails with kvstore.ErrInvalid if the policy is invalid, or if the cluster's replica count ever exceeds
+// Policy.Max. It logs all other errors and continues.
 //
 // If kvstore.Options.Owners is set, the provisioner must be nil, and the platform starts and stops instances. Run
 // then scales by promoting standbys (members without data) to owners of data, and by demoting owners.
@@ -121,8 +123,8 @@ func (s *scaler) shouldDriveScaling() bool {
 	return s.intent.Actor == s.self || slices.ContainsFunc(nodes[:min(maxActiveScalers, len(nodes))], isSelf)
 }
 
-// reloadScalingState reloads the agreed scaling state (s.intent) and its epoch from the local node, without contacting
-// other members.
+// reloadScalingState reads which scaling operation the cluster has agreed on, and updates s.intent and s.epoch. It
+// asks only the local node.
 func (s *scaler) reloadScalingState(ctx context.Context) error {
 	b, epoch, err := bridge.MemberOf(s.db).Intent(ctx)
 	if err != nil {

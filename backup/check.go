@@ -42,8 +42,8 @@ type Set struct {
 	// Copies has one entry per directory. If the newest backup in a directory of incremental backups lacks data,
 	// the newest complete one gets a second entry.
 	Copies []Copy
-	// AsOf is the time before which the copies contain every write that a quorum acknowledged. It is zero if there
-	// are Gaps, or if the time is unknown.
+	// AsOf is how recent the set is: the copies contain every write that a quorum acknowledged before this time. It
+	// is zero if there are Gaps, or if the time is unknown.
 	AsOf time.Time
 	// Gaps lists human-readable reasons why acknowledged writes may be missing. Notes lists other remarks.
 	Gaps, Notes []string
@@ -75,8 +75,9 @@ type Copy struct {
 // written by kvstore.DB.BackupIncremental, it checks the newest backup and, if that lacks data, also the newest
 // complete backup.
 //
-// The set is complete if it has enough complete replicas of each partition, such as two of three, to overlap every
-// write at consistency level Quorum or LocalQuorum. With SloppyQuorum it must include every member.
+// The set is complete if every write at consistency level Quorum or LocalQuorum must be in at least one copy. That
+// takes enough replicas of each partition, such as two of three, not counting replicas that lacked data. With
+// SloppyQuorum the set must include every member.
 //
 // The error is nil if all copies are intact and the set is complete. Otherwise it wraps kvstore.ErrDataLoss if
 // there are Gaps, and the errors that Restore would return for the directories. The returned Set is valid even if

@@ -31,13 +31,12 @@ const (
 	// A batch of up to maxBundledBatchKeys keys is sent to as few nodes as possible. Larger batches are faster when
 	// spread over several nodes.
 	maxBundledBatchKeys = 128
-	// assumedReplicationDelay is the assumed time for a write to reach all owners, if its consistency level waits
-	// for less than a majority.
+	// assumedReplicationDelay is how long the client expects a write below Quorum to take to reach all owners.
 	assumedReplicationDelay = unresponsiveAfter
 )
 
-// processSeed seeds the random order in which clients prefer nodes for concurrent writes, unless Options.Seed is
-// set.
+// processSeed is the default for Options.Seed when a client ranks the nodes in a random order. A busy client
+// concentrates its writes on the nodes that come first.
 var processSeed = run.NewRand(0, "ranks", 0).Uint64()
 
 func nodeRank(node string, seed uint64) uint64 {
@@ -66,15 +65,15 @@ type writeBundlingState struct {
 
 // mayBeBelowQuorum reports whether consistency level l may need fewer replicas than a majority.
 //
-// It assumes that Default means Quorum. A node with another default opts out of write bundling itself, through
-// wire.ClusterLayout.Bundles.
+// It assumes that Default means Quorum. That is safe, because a node with another default tells clients not to
+// bundle writes through it (see wire.ClusterLayout.Bundles).
 func mayBeBelowQuorum(l coord.Level) bool {
 	return l != coord.Default && l != coord.Quorum && l != coord.All && l != coord.Strong
 }
 
-// disableIfBelowQuorum stops the client from choosing freely among a key's replicas if q's consistency level may be weaker
-// than Quorum. Such requests rely on each key always going to the same replica. The restriction is brief after a
-// write, and permanent after a read.
+// disableIfBelowQuorum turns bundling off if q's consistency level may be weaker than Quorum. Such requests rely on
+// each key always going to the same replica. A weak write turns bundling off briefly, to let the write reach all
+// replicas. A weak read turns it off for good.
 func (b *writeBundlingState) disableIfBelowQuorum(q *wire.Request) {
 	isWeak := mayBeBelowQuorum(q.Level)
 	for i := range q.Entries {
@@ -95,8 +94,10 @@ func (b *writeBundlingState) isAllowed() bool {
 }
 
 // canAnyOwnerCoordinate reports whether e may be sent to any replica of its key. That is true of an ordinary quorum
-// write outside a session. Other writes go to the key's first replica, where conditional writes can queue instead
-// of competing, and writes at weaker consistency levels stay in order.
+// write outside a session.
+//
+// Other writes go to the key's first replica. This lets conditional writes queue there instead of competing. It
+// also keeps writes at weaker consistency levels in order.
 func canAnyOwnerCoordinate(e *wire.RequestEntry) bool {
 	if e.NeedsExtendedEncoding() || e.Replaces || e.Sloppy {
 		return false
@@ -124,15 +125,14 @@ func (c *Client) mayChooseAnyReplicaForBatch(ctx context.Context, entries []wire
 	return true
 }
 
-// A nodeSubBatch is the part of a batch that goes to one node. To save requests, it takes any key of which that
-// node has a replica.
+// A nodeSubBatch is the part of a batch that goes to one node. To save requests, a key is added to an existing
+// sub-batch if its node has a replica of the key.
 type nodeSubBatch struct {
 	index  int
 	member int32 // the node's index in the ring
 }
 
-// findSubBatchAtOwner returns the index of the first sub-batch that goes to a replica of the key whose hash is
-// token.
+// findSubBatchAtOwner returns the index of the first sub-batch whose node owns the key with the given hash.
 func (t *routingTable) findSubBatchAtOwner(subBatches []nodeSubBatch, keyHash uint64) (index int, ok bool) {
 	for _, b := range subBatches {
 		if slices.Contains(t.ring.Owners(t.ring.Partition(keyHash)), b.member) {
@@ -157,8 +157,8 @@ func choosePreferredReplica(routes []*route, owners []int32, isEligible func(own
 	return best
 }
 
-// runBundledIfPossible is like runWithRetries. If any owner may coordinate q and many such writes are in flight, it
-// prefers to send them all to the same node.
+// runBundledIfPossible is like runWithRetries, but lets a busy client send concurrent writes through the same node.
+// This applies only to writes that need not go to their key's first owner.
 func (t *task) runBundledIfPossible(q *wire.Request, attempt func(*route) error) error {
 	mayBundle := false
 	weight := int32(plainWriteWeight)

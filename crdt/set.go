@@ -31,7 +31,8 @@ func (s set) find(name string) (int, bool) {
 	return slices.BinarySearchFunc(s, name, func(e element, name string) int { return strings.Compare(e.name, name) })
 }
 
-// addAndRemove returns a copy of s with the given elements removed, or added under dot d.
+// addAndRemove returns a copy of s with the given additions and removals applied. Each added element is tagged with
+// d, the ID of this write.
 func (s set) addAndRemove(d vclock.Dot, add, remove []string) set {
 	changes := sortedSetChanges(d, add, remove)
 	out := make(set, 0, len(s)+len(add))

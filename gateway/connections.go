@@ -46,8 +46,8 @@ func (l *connLimiter) add(c net.Conn) (excess net.Conn) {
 	return excess
 }
 
-// markInUse protects c from eviction until markIdle. It returns false if c was already evicted, or if only the
-// slots for health probes remain.
+// markInUse protects c from eviction until markIdle. It returns false if c was already evicted, or if too many
+// connections are in use: part of the connection limit is reserved for health probes.
 func (l *connLimiter) markInUse(c net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

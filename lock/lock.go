@@ -76,8 +76,8 @@ func (l *Lock) timeUntilDeadline() time.Duration { return l.key.ttl/3*2 - l.last
 func (l *Lock) Token() uint64 { return l.token }
 
 // Lost returns a channel that is closed when the holder can no longer rely on the lock: two thirds of the TTL after
-// the last successful renewal was sent, when a renewal finds the key changed, or at Release. Time during which the
-// machine was suspended counts, and is noticed within a second of waking.
+// the last successful renewal was sent, when a renewal finds the key changed, or at Release. If the time runs out
+// while the machine is suspended, the channel is closed within a second of waking.
 func (l *Lock) Lost() <-chan struct{} { return l.Context().Done() }
 
 // Context returns a context that is cancelled when Lost is closed; context.Cause returns the reason. It inherits
@@ -181,8 +181,10 @@ func (l *Lock) advanceVersionLocked(version kvstore.Version) {
 // other error means that the lock may stay taken until it expires, and Release may be called again.
 //
 // Release keeps trying until ctx ends, for at most ten seconds. If the lock is lost, or ctx has already ended as it
-// may in a deferred call, Release tries for one second. Regardless of ctx, it waits until the holder has left the
-// queue of waiters, which takes at most a second from when Acquire returned.
+// may in a deferred call, Release tries for one second.
+//
+// If Acquire had to queue for the lock, its queue entry is removed in the background, for at most a second after it
+// returned. Release waits for that removal regardless of ctx.
 func (l *Lock) Release(ctx context.Context) error {
 	l.mu.Lock()
 	l.checkHeldLocked()

@@ -10,15 +10,16 @@ import (
 
 // isOverflowMarker reports whether an item is a wait queue without entries.
 //
-// Waiters that do not fit in a lock's front queue wait in overflow segments. The front queue is then kept even when
-// empty, as a marker that tells new callers to line up behind those waiters. Releases up to 0.6.0 ignore the
-// marker.
+// Waiters that do not fit in a lock's main (front) queue wait in overflow queues (segments). The main
+// queue is then kept even when empty, as a marker that tells new callers to line up behind the remaining waiters.
+// Versions up to 0.6.0 ignore the marker.
 func isOverflowMarker(it kvstore.Item) bool {
 	return isQueue(it) && !bytes.Contains(it.Value, newline)
 }
 
-// renewOverflowMarkerIfDue extends the TTL of the lock's front queue if that queue is empty. The empty queue is a
-// marker that tells new callers to line up behind the waiters in overflow segments.
+// renewOverflowMarkerIfDue keeps the lock's main wait queue from expiring while it is empty, and recreates it if it
+// is missing. The empty queue is a marker: it tells new callers to line up behind the waiters that did not fit into
+// it earlier.
 //
 // A queue with entries is not renewed, since its waiters may be dead. Errors are ignored, because the next waiter
 // tries again.
@@ -40,8 +41,8 @@ func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
 	})
 }
 
-// deleteOverflowMarker deletes the lock's front queue if it is empty. The empty queue was kept as a marker that
-// more waiters are in overflow segments. Errors are ignored, because the key expires anyway.
+// deleteOverflowMarker deletes the lock's main wait queue if it is empty. The empty queue was kept as a marker that
+// more waiters were queued under other keys. Errors are ignored, because the queue expires anyway.
 func (q *queue) deleteOverflowMarker(ctx context.Context) {
 	_ = q.update(ctx, false, func(it kvstore.Item) ([]queueEntry, error) {
 		if !isOverflowMarker(it) {

@@ -5,20 +5,22 @@ import (
 	"time"
 )
 
-// An epochAttempt is one attempt by this member to get the next epoch agreed. A join into a cluster without data
-// goes through these phases:
+// An epochAttempt is one attempt by this member to get the next epoch agreed. Most attempts are ordinary Paxos:
+// they need a majority of the voters, and block nothing.
+//
+// A join into a cluster without data needs every member, and goes through these phases:
 //
 //	probing --all answered, no data--> preparing --all promised--> accepting --> learned
-//	   |                                  |  ^
-//	   +--> data: dropped                 |  | a higher ballot: dropped, tried again later
-//	                                      +--> data, or too slow: the attempt goes on with
-//	                                           a new ballot, for no joiner, so that fences end
 //
 // Once a member has promised such a join, it blocks (fences) reads and writes until the next epoch, so that the
 // cluster stays empty. The join fails if a member is dead or has data. Probing finds that out before any call is
 // blocked or an epoch is used up.
 //
-// Any other epoch begins at preparing. It needs only a majority of the voters, and blocks nothing.
+// The join can be cut short:
+//   - If probing finds data, the attempt is dropped.
+//   - If a higher ballot preempts the attempt, it is dropped and retried later.
+//   - If preparing finds data or takes too long, an ordinary attempt with a new ballot takes over. Its epoch
+//     unblocks the members.
 type epochAttempt struct {
 	proposer
 	probing bool

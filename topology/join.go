@@ -23,8 +23,8 @@ type joinState struct {
 	tries      int
 	lastSentAt time.Time
 	retryAt    time.Time
-	// pending buffers the epochs received while joining. They are adopted once the newest lists this node as a
-	// member.
+	// pending buffers the epochs received while joining. They are adopted once this node is a member in the newest
+	// of them.
 	pending []*Epoch
 }
 
@@ -134,8 +134,8 @@ func (a *Agent) recordNameTakenRefusal() (refusedFor time.Duration) {
 	return a.now.Sub(t.since)
 }
 
-// handleEpochsWhileJoining buffers the cluster's epochs, oldest first. They are adopted only once the newest lists
-// this node as a member, because until then the node could still end up in another cluster.
+// handleEpochsWhileJoining buffers the cluster's epochs, oldest first. It adopts them only once this node is a
+// member in the newest epoch. Until then, the node could still end up in another cluster.
 func (a *Agent) handleEpochsWhileJoining(m *message) {
 	j := &a.join
 	for _, b := range m.epochs {
@@ -229,9 +229,9 @@ func (a *Agent) checkJoiner(m Member) error {
 		return err
 	}
 	e, err := a.Current().Admit(m)
-	// Skip the trial rebalancing (Plan) for a node that joins without taking data yet. The trial could fail and
-	// wrongly keep the node out, for example when all owners are shutting down and waiting for that node to take
-	// over.
+	// If the node takes no data yet, do not test whether a rebalancing can be planned. A failure would wrongly keep
+	// the node out. For example, planning can fail while all owners are shutting down and waiting for that node to
+	// take over.
 	if err != nil || e.OnHold(m.ID) || e.joinsAsStandby(m) {
 		return err
 	}
@@ -239,8 +239,8 @@ func (a *Agent) checkJoiner(m Member) error {
 	return err
 }
 
-// recordClusterHasData records that the cluster has data, so joins now require rebalancing. It refuses a waiting
-// joiner if that node or a member runs a version that cannot rebalance.
+// recordClusterHasData records that the cluster has data, so joins now require rebalancing. A pending join is
+// refused unless the joining node and all members run versions that can rebalance.
 func (a *Agent) recordClusterHasData() {
 	a.hasData = true
 	a.joiners = slices.DeleteFunc(a.joiners, a.refuseJoinIfCannotRebalance)
@@ -260,10 +260,10 @@ func (a *Agent) refuseJoinIfCannotRebalance(j joiner) (refused bool) {
 	return older != nil
 }
 
-// recordJoinRequest returns the joining node's entry, updated from its latest request.
+// recordJoinRequest updates what is known about a joining node from its latest request, and returns the result.
 //
-// It also probes the node's advertised address until the node has answered there. The probe claims that a newer
-// epoch exists, which prompts the node to reply with a request for that epoch.
+// If the node has not yet answered at its advertised address, recordJoinRequest sends a probe there. To provoke an
+// answer, the probe pretends that a newer epoch exists, which the node then asks for.
 func (a *Agent) recordJoinRequest(entry joiner, request *message) joiner {
 	m := request.from
 	entry = joiner{m, a.now, entry.reachable && entry.Is(m) && entry.Addr == m.Addr, request.maxEpochFormat()}
@@ -349,12 +349,12 @@ func (a *Agent) mayReplaceMember(m Member) bool {
 	return gone && !a.wouldLoseMajority(m)
 }
 
-// wouldLoseMajority reports whether these replacements would leave most owners of some partition without their
-// data. That is unsafe: the replaced nodes may still be running behind a network partition, and form a quorum of
-// their own.
+// wouldLoseMajority reports whether replacing the given members with empty nodes would leave a majority of some
+// partition's owners without data. That is unsafe: the old nodes may still be running behind a network partition,
+// and form a quorum of their own.
 //
-// Each data centre is also checked separately, unless it has just one of the owners. Such an owner can recover from
-// the other data centres.
+// The same check applies within each data centre that has several owners of the partition. A data centre's sole
+// owner is exempt, because it can recover from the other data centres.
 func (a *Agent) wouldLoseMajority(replacements ...Member) bool {
 	cur := a.Current()
 	empty := make([]bool, len(cur.Members))

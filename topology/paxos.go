@@ -75,9 +75,9 @@ func (p *proposer) recordPromise(from int, accepted ballot, value []byte) {
 // readyToPropose reports whether phase 2 may start, and returns the value that must be proposed. A nil value leaves
 // the choice to the proposer.
 //
-// If needsAllPromises is set, a new value needs a promise from every voter. Finishing another proposer's accepted
-// value takes only a majority. That proposer has already collected the required promises, which hold until the
-// epoch is decided.
+// If needsAllPromises is set, a new value needs a promise from every voter. A value that a voter has already
+// accepted needs only a majority. Its original proposer has collected all the promises that it needed, and those
+// remain in force until the epoch is decided.
 func (p *proposer) readyToPropose() (requiredValue []byte, ok bool) {
 	switch {
 	case p.value != nil || p.promised.len() <= p.voterCount/2:

@@ -23,8 +23,9 @@ type Policy struct {
 	ReplaceAfter time.Duration
 }
 
-// WithRoles returns a successor epoch in which members without data are non-voting standbys (epoch format 4).
-// Owners then refuse all requests from nodes that still use an earlier epoch.
+// WithRoles returns a successor epoch in which members without data are non-voting standbys. This upgrades the
+// epoch to format 4. All partitions are marked as changed, so their owners refuse requests from nodes that still
+// use an earlier epoch.
 func (e *Epoch) WithRoles() (standbysEnabled *Epoch, err error) {
 	d := e.newBuilder()
 	d.Ballots = true
@@ -40,8 +41,8 @@ func (e *Epoch) WithRoles() (standbysEnabled *Epoch, err error) {
 // WithStandings returns a successor epoch with the given policy and a new lifecycle state for each member. It
 // removes the members that are marked as permanently gone (Lost), unless they still hold data or vote.
 //
-// Clearing a member's Lost mark cancels any rebalancing in progress. The new owners did not wait for that member's
-// data, and could lack some of its writes.
+// Clearing a member's Lost mark cancels any rebalancing in progress. While the member was marked, the new owners
+// copied partitions without waiting for it, so they could lack writes that it holds.
 func (e *Epoch) WithStandings(policy Policy, memberStates []Standing) (*Epoch, error) {
 	if !e.Roles || len(memberStates) != len(e.Members) {
 		return nil, errors.New("topology: new standings need format 4, and one for each member")
@@ -77,8 +78,9 @@ func (e *Epoch) joinsAsStandby(m Member) bool {
 	return e.Roles && (m.Weight == 0 || e.Policy.Owners > 0)
 }
 
-// wouldLeaveTooFewOwners reports whether the policy forbids rebalancing onto the given nodes, because a data centre
-// would be left with too few owners (rule: successor).
+// wouldLeaveTooFewOwners reports whether rebalancing onto the given nodes would shrink a data centre to fewer
+// owners than replicas (rule: successor). It returns false if no policy is set, or if a member is being removed by
+// force.
 func (e *Epoch) wouldLeaveTooFewOwners(targetNodes []ring.Node) bool {
 	if e.Policy.Owners == 0 || slices.ContainsFunc(e.Standings, func(s Standing) bool { return s.Expelled }) {
 		return false

@@ -81,8 +81,8 @@ func NewNetwork(o *NetworkOptions) *Network {
 	return n
 }
 
-// Transport returns the transport for the named node. The name identifies the node in Link, Cut and Partition.
-// Addresses are arbitrary strings, and Config.Listen is used unchanged.
+// Transport returns the transport for the named node. The name identifies the node in Link, Cut and Partition. An
+// address, such as Config.Listen, may be any string, and is not parsed or resolved.
 func (n *Network) Transport(name string) Transport { return memTransport{n, name} }
 
 // Outside is like Transport, but the endpoint is not affected by Network.Partition. Use it for a client that can

@@ -14,7 +14,7 @@ type Peer struct {
 	addr   string
 	calls  *pendingCalls
 	trips  roundTripStats
-	volume *byteCounters // includes the peer's second connection, for large messages
+	volume *byteCounters // bytes sent and received, on both the main and the large-message connection
 	// isBulk is set on the extra handle that Peer.Bulk creates for large messages.
 	isBulk bool
 	link   atomic.Pointer[peerConn] // nil while there is no connection
@@ -22,15 +22,16 @@ type Peer struct {
 	down atomic.Bool
 	// left is set from the peer's shutdown notice until the next connection opens.
 	left atomic.Bool
-	// hadBulk is set if the second connection, for large messages, was in use when the main connection ended. The
-	// second connection is then redialed as soon as the main one reopens. Otherwise a retried large message could
-	// stall the main connection.
+	// hadBulk is set if the extra connection for large messages was in use when the main connection ended. The
+	// extra connection is then redialed as soon as the main one reopens, so that retried large messages need not
+	// use the main connection and stall it.
 	hadBulk atomic.Bool
 
 	mu struct {
 		sync.Mutex
 		closed bool
-		// awaitingRedial is set while peerConn.Closed runs or the retry timer is pending.
+		// awaitingRedial is set from the end of a connection until the retry timer redials. It keeps calls from
+		// dialing in the meantime.
 		awaitingRedial bool
 		attempt        int
 		retry          *time.Timer
@@ -89,9 +90,9 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	}
 	var distance time.Duration
 	if _, stream := l.c.(*streamConn); stream {
-		// A distant peer needs more calls in flight, so the limit on pending calls grows with the round-trip time.
-		// Only byte streams allow this. Calls above the normal limit get IDs from a separate range, which would
-		// break the duplicate detection that other transports need.
+		// A distant peer needs more calls in flight, so let the limit on pending calls grow with the round-trip
+		// time. Do this only on byte streams, which never duplicate messages. Other transports detect duplicates by
+		// call ID, and the extra calls would break that, because their IDs come from a separate range.
 		distance = max(p.RoundTrip(), time.Duration(p.m.maxRoundTrip.Load()))
 	}
 	id, ok := p.calls.addCall(c, tag, int64(deadline.Sub(p.m.start)), distance)
@@ -214,8 +215,8 @@ func (p *Peer) sweepExpiredCalls(t time.Time) (callsRemain bool) {
 	l := p.link.Load()
 	left := l != nil && l.peerLeaving.Load()
 	expired, callsRemain := p.calls.failExpiredCalls(int64(t.Sub(p.m.start)), ErrDeadline)
-	// Do not count expired pings. They could get the connection closed as unresponsive while real calls still have
-	// time left.
+	// Do not count expired pings as timed-out calls. Otherwise the connection could be closed as unresponsive while
+	// real calls still have time left.
 	expired -= int(p.trips.expiredPings.Swap(0))
 	p.m.count.expired.Add(uint64(expired))
 	if l != nil {
@@ -242,8 +243,9 @@ type peerConn struct {
 	attempts int
 	openedAt time.Time // guarded by p.mu
 
-	// holdingWrites is set while the reader delivers a batch of replies and delays outgoing writes, so that the
-	// woken callers' next requests share a system call. Only the reader goroutine accesses it.
+	// holdingWrites is set while outgoing writes are delayed until a batch of replies has been delivered. The
+	// callers' next requests can then be sent in one system call. Only the connection's reader goroutine accesses
+	// it.
 	holdingWrites bool
 
 	silence   silenceState
@@ -376,8 +378,9 @@ func (p *Peer) nextBackoffLocked() time.Duration {
 	return d - time.Duration(h%uint64(d/2))
 }
 
-// The connection for large messages is closed after being idle for one to two times bulkIdleTimeout, which is
-// before a firewall would drop it. The extra nanoseconds avoid ties with other timers in a simulation.
+// bulkIdleTimeout is how often the connection for large messages is checked, and closed if unused since the last
+// check. This closes an idle connection before a firewall would drop it. The extra nanoseconds avoid ties with
+// other timers in a simulation.
 const bulkIdleTimeout = 15*time.Second + 11*time.Nanosecond
 
 // Bulk returns the handle to use for one call with a large request or reply, so that other calls do not queue

@@ -19,8 +19,8 @@ const (
 	nodeALPNExtension = "\x00\x10\x00\x0a\x00\x08\x07" + alpn
 )
 
-// A sniffingConn is an accepted connection that records the first bytes read from it. If the two sides disagree
-// about TLS, only these bytes distinguish a node from a client or a health check.
+// A sniffingConn is an accepted connection that records the first bytes read from it. If the handshake fails with a
+// TLS error, these bytes show whether the dialer was a node, or just a client or a health check.
 type sniffingConn struct {
 	net.Conn
 	prefix []byte
@@ -36,8 +36,9 @@ func (c *sniffingConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// startsWithNodeHello reports whether the connection started with a node's hello, with or without TLS. It may read more bytes,
-// blocking until the handshake deadline.
+// startsWithNodeHello reports whether the connection's first message identifies the dialer as a node. That message
+// is either our plaintext hello or a TLS ClientHello. The method may read more bytes, and can block until the
+// handshake deadline.
 func (c *sniffingConn) startsWithNodeHello() bool {
 	switch {
 	case bytes.HasPrefix(c.prefix, []byte(magic)):

@@ -14,8 +14,8 @@ const minSuspension = time.Second
 // A clock measures the time since its creation, including time during which the machine was suspended. It detects a
 // suspension because the monotonic clock stops while the wall clock keeps running.
 //
-// Setting the wall clock forward is mistaken for a suspension. A Mirror then overestimates its age until the next
-// heartbeat of its watch.
+// Setting the wall clock forward is mistaken for a suspension. A Mirror then reports its data as staler than it is,
+// until the next heartbeat of its watch.
 type clock struct {
 	// read returns the elapsed time according to the monotonic clock and to the wall clock.
 	read  func() (awake, wall time.Duration)
