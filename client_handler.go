@@ -195,8 +195,9 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 // nextAuthorizedPage returns the items of the next scan page that the caller may read, and the key hash at which
 // the page began.
 //
-// If the first page contains only forbidden keys, it fetches another. A client's resume position is rounded down to
-// hide forbidden keys, so stopping after that page could make the client request it forever.
+// If the first page contains only keys that the caller may not read, it fetches another. The hash of such a key
+// could reveal the key, so the client is told to resume at a slightly lower hash. After only one page, that might
+// be no progress, and the client would request the same page forever.
 func (s clientHandler) nextAuthorizedPage(
 	ctx context.Context, scan *coord.Scan, caller *access.Caller,
 ) (results []wire.Result, from uint64, more bool, err error) {
@@ -234,7 +235,7 @@ func isSimpleValue(r *replica.Record) bool {
 	return !r.Dot.IsZero() && !r.Causal && !r.Tombstone && !r.Dot.Strong() && r.Deadline == 0
 }
 
-// setSimpleWireItem stores a record for which isSimpleValue is true in w, which must be zero.
+// setSimpleWireItem copies r into w for sending to a client. r must satisfy isSimpleValue, and w must be zero.
 func setSimpleWireItem(w *wire.Item, r *replica.Record) {
 	w.Value = r.Value
 	w.Found = true

@@ -85,7 +85,8 @@ func (o *Options) validate() error {
 	}
 	owners := o.N
 	if o.DataCenter != "" {
-		// N counts the replicas in one data centre. With several, a consistency level may require more than N.
+		// N is the number of replicas per data centre. A consistency level that spans data centres may require more
+		// than N.
 		owners = replica.MaxOwners
 	}
 	if _, err := coord.Level(o.Read).MinRequiredAnswers(owners); err != nil {

@@ -53,11 +53,16 @@ const (
 //   - Slow syncs of up to half of MaxRequest, if half of the other members are slow too.
 //   - A full volume and the writes missed because of it, if half of the other members reject writes too.
 //
-// A standby (see Options.Owners) stays healthy while it receives an owner's data. However, a new standby is
-// unhealthy while an owner is handing its data over, which keeps a rolling deploy from stopping the next owner too
-// early. Without Options.Persistent, a new standby is also unhealthy while its data centre has no owners or an
-// owner is missing; the missing owner is then replaced within seconds. A standby is new until Health first
-// succeeds, so leave the first call to the platform's probe. Scraping the metrics does not count.
+// A standby (see Options.Owners) stays healthy while it receives an owner's data. Stricter rules apply to a new
+// standby, so that a rolling deploy does not stop the next owner too early. A new standby is unhealthy in these
+// cases:
+//
+//   - An owner is handing its data over.
+//   - Options.Persistent is false, and the standby's data centre has no owners.
+//   - Options.Persistent is false, and an owner is missing. That owner is then replaced within seconds.
+//
+// A standby is new until Health first succeeds, so leave the first call to the platform's probe. Scraping the
+// metrics does not count.
 //
 // Calls within 100 ms share one sync and one query to the other members.
 func (db *DB) Health(ctx context.Context) error {
@@ -88,8 +93,8 @@ func (db *DB) checkHealth(ctx context.Context) error {
 		}
 		return cmp.Or(db.checkSyncLatency(p, run.Since(p.began), 0), p.checkMissedWrites(), db.checkServingState())
 	}
-	// Check the local state again. During the probe, a peer may have told this node to repair writes that it
-	// missed. The peer's reply then omits those writes, and only the local state shows them.
+	// Check the local state again, because a peer may have sent this node a repair request during the probe. From
+	// then on this node tracks the writes that it missed, and the peer no longer reports them.
 	return cmp.Or(p.err, db.checkServingState())
 }
 
@@ -308,16 +313,19 @@ func (db *DB) checkSyncLatency(p *healthProbe, took time.Duration, ownSyncs uint
 
 // A Limit reports a node's use of a finite resource. It is measured every 10 s.
 type Limit struct {
-	// Resource is one of
+	// Resource names the resource, and determines what Used and Most measure:
 	//
-	//	"disk"         tables plus space for compaction, out of tables plus free space
-	//	"cold disk"    the same for Options.ColdDir
-	//	"indexes"      indexes and filters, out of their share of Options.MemoryBytes
-	//	"watches"      watched keys and values, out of Options.WatchBytes
-	//	"handover"     stored data, out of what can be handed over within Options.StopWithin;
-	//	               only with Options.Owners and without Persistent
-	//	"memory"       the process's memory, out of the machine's or container's (Linux only)
-	//	"descriptors"  the process's file descriptors (Linux only)
+	//	Resource       Used                                Most
+	//	"disk"         tables and room to compact them     tables and free space
+	//	"cold disk"    as "disk", for Options.ColdDir      as "disk", for Options.ColdDir
+	//	"indexes"      indexes and filters                 their share of Options.MemoryBytes
+	//	"watches"      watched keys and values             Options.WatchBytes
+	//	"handover"     stored data                         what the node can transfer within Options.StopWithin
+	//	"memory"       the process's memory                the machine's or container's memory
+	//	"descriptors"  open file descriptors               the process's limit
+	//
+	// "handover" applies only with Options.Owners and without Persistent. "memory" and "descriptors" are reported
+	// only on Linux.
 	Resource string
 	// Used is the current use and Most the maximum, in bytes or in file descriptors.
 	Used, Most int64

@@ -30,11 +30,11 @@ type Call struct {
 	Prefix   string
 	Cursor   Cursor // the key after which to resume, already decoded if it was given as text
 	KeysOnly bool
-	// NamePrefix restricts a Scan of a Group to the names that start with it. The Prefix field then holds the
-	// group's prefix followed by NamePrefix.
+	// NamePrefix restricts a Scan of a Group to the keys whose name within the group starts with NamePrefix. The
+	// Prefix field then holds the group's prefix followed by NamePrefix.
 	//
-	// Implementations must check each key's name against NamePrefix. Comparing the key with Prefix is not enough:
-	// short names are padded within their keys, and the padding may match by accident.
+	// Implementations must check each key's name against NamePrefix. A key with a short name contains padding, so
+	// the key may start with Prefix even though its name does not start with NamePrefix.
 	NamePrefix string
 	// Key, WatchCursor and Heartbeat are the options of a Watch, which may have a Prefix instead of a Key.
 	Key         string

@@ -47,7 +47,7 @@ type Status struct {
 	// or two replicas, every partition is always at risk.
 	AtRisk int
 	// NoQuorum is the number of partitions without a quorum, because too many owners are Silent, have lost data, or
-	// reject writes. An owner counts as rejecting writes once they take half of MaxRequest.
+	// reject writes. An owner whose writes take more than half of the MaxRequest timeout counts as rejecting them.
 	NoQuorum int
 	// Change is the progress of the current membership changes, or nil if there are none.
 	Change *Progress
@@ -61,9 +61,15 @@ type Status struct {
 	// DataBytes is the size of the tables and memtables of each responding member, by ID. It includes replicas and
 	// data that awaits compaction; see DB.Usage for the live data. Versions up to 0.6.0 do not report it.
 	DataBytes map[string]int64 `json:",omitempty"`
-	// These ages show how far the node is behind with tombstone GC, hint delivery, recovery of missing data,
-	// rebalancing and compaction, respectively. See Metrics, where CompactionAge is Engine.DebtAge. Versions up to
-	// 0.3.0 do not report them.
+	// These ages show how far the node is behind with background work:
+	//   - HorizonAge: tombstone GC
+	//   - HintAge: hint delivery
+	//   - CatchUpAge: recovery of missing data
+	//   - MoveAge: rebalancing
+	//   - CompactionAge: compaction
+	//
+	// Metrics has the same values, with CompactionAge under the name Engine.DebtAge. Versions up to 0.3.0 do not
+	// report them.
 	HorizonAge, HintAge, CatchUpAge, MoveAge, CompactionAge time.Duration
 	// Limits lists the resources that this node has nearly exhausted. Metrics.Limits lists all resources.
 	Limits []Limit
@@ -176,11 +182,12 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 type statusMode int
 
 const (
-	// requestedStatus runs the different kinds of status query concurrently, because a caller is waiting.
+	// With requestedStatus, a caller is waiting for the status, so all queries to the other members run
+	// concurrently.
 	requestedStatus statusMode = iota
 	// backgroundStatus sends one query after the other, which keeps simulations deterministic.
 	backgroundStatus
-	// localStatus sends nothing, and leaves out what only the other members know.
+	// With localStatus, no other member is queried. The status contains only what this node already knows.
 	localStatus
 )
 
@@ -306,8 +313,9 @@ func (db *DB) inferClusterStatus(r *statusReport) (members []inspect.MemberStatu
 		s.Change = new(Progress)
 	}
 	if db.archiver != nil {
-		// Leave RestorableUntil unset, because this node alone does not know how recent the archive is. Any advice
-		// to restore will then tell the operator to check the archive first.
+		// Leave RestorableUntil unset, because this node alone does not know how recent the archive is.
+		// collectStatus then treats the archive as doubtful: if it advises a restore, it tells the operator to
+		// check the archive first.
 		s.Archive = ArchiveStatus{Enabled: true, Fault: db.archiver.DescribeLocalError()}
 	}
 	members, s.NoQuorum = db.inspect.InferMemberStatuses(r.view)
@@ -534,13 +542,13 @@ func (s Status) CheckSafeToStop(nodeID string) error {
 // Announce publishes the address at which this process offers a service, such as "redis" or "http", so that
 // Services can find it on any member. The announcement lasts until Close, or until an empty address withdraws it.
 //
-// Deprecated: This serves contrib/resp, and keeps working. Keep the address of a service in a key with a TTL.
+// Deprecated: Keep the address of a service in a key with a TTL. Announce exists for contrib/resp, and still works.
 func (db *DB) Announce(service, addr string) { db.inspect.AnnounceService(service, addr) }
 
 // Services returns the addresses that members have announced for a service, by node ID. It omits members that are
 // down, run an older version, or take more than half a second. The service name must have 1 to 128 bytes.
 //
-// Deprecated: This serves contrib/resp, and keeps working. Keep the address of a service in a key with a TTL.
+// Deprecated: Keep the address of a service in a key with a TTL. Services exists for contrib/resp, and still works.
 func (db *DB) Services(ctx context.Context, service string) (map[string]string, error) {
 	if service == "" || len(service) > maxNameBytes {
 		return nil, errs.Invalidf("the name of a service has %d bytes; use 1 to %d", len(service), maxNameBytes)
@@ -560,8 +568,8 @@ type Link struct {
 	Up bool
 	// RoundTrip is the shortest recent round-trip time, or 0 if none was measured.
 	RoundTrip time.Duration
-	// SentBytes is the total size of From's requests since it started, and ReceivedBytes the total size of the
-	// replies.
+	// SentBytes is the total size of the requests sent over this link, and ReceivedBytes the total size of the
+	// replies. Both are counted since the sending member started.
 	SentBytes, ReceivedBytes uint64
 }
 
@@ -667,10 +675,10 @@ func (db *DB) newLoadGauges() inspect.MetricSources {
 	}
 }
 
-// Intent returns the value last stored by SwapIntent, and the newest epoch that this node knows. A cluster has only
-// one such value, which package autoscale uses.
+// Intent returns the cluster's intent, and the newest epoch that this node knows. The intent is a single
+// cluster-wide value, which SwapIntent stores.
 //
-// Deprecated: This serves package autoscale, and keeps working. Get a key at the level Strong instead.
+// Deprecated: Get a key at the level Strong instead. Intent exists for package autoscale, and still works.
 func (db *DB) Intent(ctx context.Context) (intent []byte, epoch uint64, err error) {
 	err = db.runUntilClose(ctx, func(context.Context) (err error) {
 		intent, epoch, err = db.move.Intent()
@@ -687,7 +695,7 @@ func (db *DB) Intent(ctx context.Context) (intent []byte, epoch uint64, err erro
 // Each swap creates an epoch that every member stores, so use it rarely. It returns ErrTimeout without a majority
 // of the members, and ErrNotReady while some run version 0.1.0.
 //
-// Deprecated: This serves package autoscale, and keeps working. Put a key with IfUnchanged instead.
+// Deprecated: Put a key with IfUnchanged instead. SwapIntent exists for package autoscale, and still works.
 func (db *DB) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
 		swapped, err = db.move.SwapIntent(ctx, epoch, intent)

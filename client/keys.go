@@ -102,8 +102,11 @@ func (c *Client) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, 
 	return itemFromWire(key, &p.Item), err
 }
 
-// mutate sends a change to a counter, set or map. prefix is wire.AndGet to ask for the resulting value, and
-// otherwise empty. If a node is too old to decode the request, mutate tries another node.
+// mutate sends a change to a counter, set or map. If a node is too old to decode the request, mutate tries another
+// node.
+//
+// The prefix is sent in front of the encoded change. Pass wire.AndGet to have the node return the resulting value,
+// and "" otherwise.
 func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutation, level kvstore.Consistency, p *wire.Reply) error {
 	if err := m.Check(); err != nil {
 		return errs.Invalidf("%v", err)
@@ -147,8 +150,8 @@ func (s setSearcher) SearchSet(
 ) (kvstore.Item, wire.SetContainsResult, error) {
 	c := s.client
 	if r, _ := c.testRecorders(ctx); r != nil {
-		// Package kvtest is recording this client's calls. Fetch the whole set, because its history stores the
-		// value of each read.
+		// Package kvtest is recording this client's calls, and needs the full value of every read. Fetch the whole
+		// set.
 		it, err := r.Get(ctx, key, opts...)
 		return it, wire.NotSearched, err
 	}

@@ -27,8 +27,8 @@ const (
 // A link maintains one connection to one address. It keeps a long poll (wire.AwaitLayout) pending, through which
 // the node reports cluster changes.
 //
-// Calls use the link only after the first poll is answered. Before that, the node might shut down without waiting
-// for this client's calls.
+// Calls use the link only after the first poll is answered. The answer shows that the node knows of this client,
+// and will wait for the client's calls before shutting down.
 type link struct {
 	*memberTracker
 	addr string

@@ -279,8 +279,9 @@ func (w *watcher) yieldEvents(n watch.Update[*wire.Item]) error {
 
 // awaitUpdate returns the next update from inbox. It returns ok = false if subscriptionDone or pause fires first.
 //
-// If no node confirms the watch for watch.StaleAfter, it yields a Stale event and keeps waiting. A later error that
-// needs an operator causes one more Stale event.
+// It yields a Stale event, and keeps waiting, if the client has waited watch.StaleAfter for a node to confirm that
+// the watch is up to date. It yields a second Stale event if the cause then changes to an error that only an
+// operator can fix.
 func (w *watcher) awaitUpdate(
 	inbox <-chan watchUpdate, subscriptionDone <-chan struct{}, pause <-chan time.Time,
 ) (n watchUpdate, ok bool, err error) {

@@ -109,8 +109,8 @@ func (s State) TakeOver(m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bo
 	return next, nil
 }
 
-// checkApplyPreconditions checks the preconditions of Apply for a state with the given kind and context. It panics if context
-// contains d.
+// checkApplyPreconditions returns an error if m is invalid or does not suit a state of the given kind. It panics if
+// the mutation's dot d was used before, according to the state's causal context.
 func checkApplyPreconditions(kind Kind, context vclock.History, m *Mutation, d vclock.Dot) error {
 	if err := m.Check(); err != nil {
 		return err

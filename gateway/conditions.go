@@ -14,7 +14,9 @@ import (
 
 // An entityTag is one member of If-Match or If-None-Match.
 type entityTag struct {
-	text           string // the tag without the hash of expiry times that a JSON response appends
+	// The ETag of a JSON response may end with a hash of the item's expiry times. text omits that suffix, and
+	// fullText includes it.
+	text           string
 	fullText       string
 	weak, wildcard bool
 }
@@ -80,8 +82,9 @@ func (c *call) satisfiesIfNoneMatch(it kvstore.Item) bool {
 	return lines == nil || !it.Found() || !slices.ContainsFunc(parseETags(lines), func(t entityTag) bool { return t.matchesItem(it) })
 }
 
-// clientHasCached reports whether the If-None-Match header of a read contains exactly this tag. An equal version is
-// not enough, because the client may have cached a sibling that has since expired.
+// clientHasCached reports whether the If-None-Match header of a read contains exactly this ETag, or "*". It
+// compares whole tags rather than the versions in them: when a sibling expires, the response changes but the
+// version does not.
 func (c *call) clientHasCached(tag string) bool {
 	return slices.ContainsFunc(parseETags(c.r.Header["If-None-Match"]), func(t entityTag) bool { return t.wildcard || t.fullText == tag })
 }

@@ -17,7 +17,8 @@ type probe struct {
 	nonce uint64
 	// sentAt is when the probe was last sent.
 	sentAt time.Duration
-	// nextVerifyAt is the earliest time to ping the member again to check implausible gossip about it.
+	// When gossip about the member looks wrong, this node pings the member to verify it. nextVerifyAt is the
+	// earliest time for the next such ping.
 	nextVerifyAt time.Duration
 	// silentSince is when the timeout for suspecting the member started: at the first unanswered probe, or at the
 	// latest gossip that the member is alive.

@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// retransmitMultiplier controls how often an update is retransmitted. Each node sends it with priority
-// retransmitMultiplier*log2(members) times (Das et al. 2002, section 4.1). After that, the update spreads only as
-// pings cycle through the member table.
+// retransmitMultiplier controls how often an update is retransmitted. Each node gives the update priority until it
+// has sent it retransmitMultiplier*log2(members) times (Das et al. 2002, section 4.1). After that, the update
+// spreads only as pings cycle through the member table.
 //
 // An update is a new member, or a change of incarnation, state, address or metadata. Updates are sent before other
 // entries, newest first and then round-robin.
@@ -15,7 +15,8 @@ const retransmitMultiplier = 3
 
 func (g *Gossip) queueUpdate(m *member) {
 	if m == g.self {
-		// Every message header already carries this node's version.
+		// This node need not queue updates about itself. Every message header carries its incarnation, heartbeat
+		// and state.
 		return
 	}
 	m.sendsLeft = retransmitMultiplier * bits.Len(uint(len(g.members)))

@@ -28,8 +28,9 @@ type precedingQueue struct {
 func (p precedingQueue) hasProbablyExpired() bool { return p.expires.Sub(run.Now()) < minQueueTTL/3 }
 
 // awaitQueuesAhead waits until all earlier waiters for the lock are gone, and reports whether to try the lock now.
-// The first waiter of each overflow segment calls it. It returns early if that waiter has to write its own segment,
-// for example to renew the TTL.
+//
+// A lock's waiters are stored in a series of queues. In each queue behind the front one, the first waiter calls
+// this method. It returns early if that waiter must update its own queue, for example to renew the TTL.
 func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
 	q := c.queue
 	last := c.queueAhead
@@ -49,11 +50,11 @@ func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
 				// The queue ahead has probably expired because a process crashed. That process may have left dead
 				// waiters in this queue too. Evict all other waiters, and let the live ones rejoin.
 				//
-				// This cannot wait until after the pause below, when the signs of the crash may be gone.
+				// Evict them now, because the next call will no longer know about the expired queue.
 				q.evictOtherWaiters(ctx)
 			}
-			// The queue ahead vanished before its waiters were seen to leave, so its TTL has probably run out. Give
-			// its live waiters time to rejoin instead of overtaking them.
+			// The queue ahead is gone, but may still have had waiters: its key has probably expired. Give those
+			// waiters time to rejoin instead of overtaking them.
 			_ = run.Pause(ctx, reentryGracePeriod) // The caller checks ctx.
 			return false
 		}
@@ -71,8 +72,8 @@ func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
 	}
 	drained := c.watchQueueAhead(ctx)
 	if drained {
-		// The queue at the head of the line has just emptied. Check whether any queue between that one and this
-		// contender's own still has waiters.
+		// The last waiter of the watched queue has had its turn. This contender is next, unless there are waiters
+		// in a queue between the watched queue and its own.
 		exists, err = c.findQueueAhead(ctx, c.queueAhead.index+1)
 		q.serving = !exists && err == nil
 	}
@@ -96,8 +97,8 @@ func (c *contender) recordQueueAhead(index int64, it kvstore.Item) (hasEarlierWa
 	p.waiters = len(entries)
 	if index == frontIndex {
 		p.serving = true
-		// Count only the waiters that arrived before this contender. The front queue may also contain later
-		// arrivals, because older releases never use the overflow segments.
+		// Count only the waiters that arrived before this contender. The lock's first queue may also contain later
+		// arrivals, because older versions of kvstore put all their waiters there.
 		p.waiters = countEntriesAhead(entries, c.front.self.ticket)
 	}
 	if p.waiters == 0 {
@@ -129,16 +130,17 @@ func (c *contender) watchQueueAhead(ctx context.Context) (drained bool) {
 	return seen == conditionEnded && !exists && c.queueAhead.serving && c.queueAhead.waiters == 1
 }
 
-// suspectsDeadWaiters reports whether this contender's queue probably lists waiters of a crashed process. It
-// assumes so if the queue just ahead had to be purged of dead waiters. Evicting them early keeps the lock from
-// sitting idle when their turn comes.
+// suspectsDeadWaiters reports whether this contender's queue probably lists waiters of a crashed process. That is
+// likely if dead waiters were evicted from the queue just ahead, because one process can have waiters in several
+// queues. Evicting dead waiters early keeps the lock from sitting idle when their turn comes.
 func (c *contender) suspectsDeadWaiters() bool {
 	waitedLong := run.Since(c.began) > minQueueTTL
 	return c.queueAhead.serving && c.queueAhead.rebuilt && !c.queue.rebuilt && waitedLong
 }
 
-// pauseAfterQueueError pauses a waiter that cannot find out whether it is next, and reports whether it should try
-// for the lock regardless. The lock must stay usable if only the keys of its queues are unavailable.
+// pauseAfterQueueError pauses a waiter that cannot find out whether it is next. After repeated failures, it tells
+// the waiter to try the lock regardless. The queues are stored under separate keys, and the lock must stay usable
+// when those keys are unavailable.
 func (c *contender) pauseAfterQueueError(ctx context.Context) (shouldTryLock bool) {
 	c.queueCheckFailures++
 	_ = run.Pause(ctx, max(c.queue.timeUntilRenewal(), time.Millisecond)) // The caller checks ctx.

@@ -83,9 +83,11 @@ func (t *Throttle) Served(now time.Time, latency time.Duration) {
 	t.window.n++
 }
 
-// Observe replaces Began, Served and Failed for a caller that counts requests itself. It adds the requests that were
-// served since the last call, with their total latency, to the current window. inFlight requests are still running,
-// and a stall is measured from lastProgressAt.
+// Observe reports client requests in bulk. A caller that counts requests itself uses it instead of calling Began,
+// Served and Failed for each one.
+//
+// The arguments served and totalLatency describe the requests that succeeded since the last call. inFlight is the
+// number still running, and lastProgressAt is the time from which a stall is measured.
 func (t *Throttle) Observe(served int, totalLatency time.Duration, inFlight int, lastProgressAt time.Time) {
 	t.window.n += served
 	t.window.sum += totalLatency

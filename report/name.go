@@ -16,7 +16,7 @@ const (
 	Key = "key"
 	// GroupKey is a key in a group.
 	GroupKey = "group key"
-	// Group is a whole group.
+	// Group means that the Name refers to all keys of a kvstore.Group, rather than to one key.
 	Group = "group"
 	// Hidden is a key or group that the caller may not read.
 	Hidden = "hidden"

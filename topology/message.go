@@ -65,13 +65,14 @@ const (
 //	promise          accepted ballot 16 | value blob
 //	reject           promised ballot 16 | has data 1
 //	accept           value blob
-//	both deltas      blob, see encodeDelta
+//	accept delta     blob, see encodeDelta
+//	chain delta      blob, see encodeDelta
 //	roll call        cluster name string | polled address string
 //	roll call reply  as join | polled address string | Expect 8 | partitions 8 | N 8 | sloppy 1 | knows a cluster 1
 //
-// A join, prepare or roll call reply continues with a byte 1 for each of the epoch formats 2, 3 and 4 that the
-// sender can read. A roll call reply then ends with a policy, encoded as in an epoch. Further bytes are reserved
-// for later versions.
+// A join, prepare or roll call reply then lists which of the epoch formats 2, 3 and 4 the sender can read, as one
+// byte of value 1 per format. If format 4 is listed, a roll call reply continues with a policy, encoded as in an
+// epoch, and then Terms.Source (8 bytes) unless that is 0. Further bytes are reserved for later versions.
 type message struct {
 	kind byte
 	// cluster is the sender's cluster ID, or zero if the sender has not joined yet.
@@ -95,7 +96,8 @@ type message struct {
 	epochs [][]byte
 	// flag has a meaning that depends on the kind of message:
 	//   - In kindProbeReply and kindReject, the sender has data.
-	//   - In kindPrepare, the proposal is a join that requires blocking reads and writes.
+	//   - In kindPrepare, a node is joining an empty cluster. The receiver must block reads and writes to keep it
+	//     empty.
 	//   - In kindRollCallReply, the sender knows of an existing cluster.
 	flag bool
 	// acceptorBallot is the accepted ballot in kindPromise, and the promised ballot in kindReject.

@@ -50,8 +50,10 @@ type Clients struct {
 // A Keeper supplies client credentials that can change while an endpoint is open. It must be safe for concurrent
 // use.
 type Keeper interface {
-	// Tokens returns additional tokens that clients may present. Such clients get RoleGrantee. An empty, non-nil
-	// result still means that the node accepts clients, so a refusal is ErrBadToken rather than ErrNoClients.
+	// Tokens returns additional tokens that clients may present. Such clients get RoleGrantee.
+	//
+	// A nil result differs from an empty one if the node has no other way to admit clients. Clients are then
+	// refused with ErrNoClients if the result is nil, and with ErrBadToken if it is empty.
 	Tokens() []string
 	// Admit decides whether to accept an authenticated client. It returns nil to refuse the client. Any other
 	// result is stored in the connection's Identity.Pass.
@@ -95,8 +97,8 @@ const (
 	perClientReservedBytes = 64 << 10
 )
 
-// admit authenticates a client, and returns an error if it must be refused. It sets v.Token and v.Role. pass is the
-// application's data for the client, as returned by Keeper.Admit.
+// admit authenticates a client, and returns an error if it must be refused. It sets v.Token and v.Role. If there is
+// a Keeper, admit returns the result of Keeper.Admit, which becomes the connection's Identity.Pass.
 func (c *Clients) admit(v *Visitor, peerKnows func(token string) bool) (pass any, err error) {
 	if c.atCapacity {
 		return nil, errTooManyConns

@@ -21,7 +21,8 @@ const (
 // roundTripStats holds the most recent round-trip times to a peer.
 type roundTripStats struct {
 	shortest, median atomic.Int64
-	// expiredPings counts the pings that timed out since the last check for expired calls.
+	// expiredPings counts the pings that have just timed out. They are subtracted from the number of expired calls,
+	// so that pings alone cannot get the connection closed as unresponsive.
 	expiredPings atomic.Int32
 	mu           struct {
 		sync.Mutex
@@ -40,8 +41,10 @@ func (p *Peer) RoundTrip() time.Duration { return time.Duration(p.trips.shortest
 func (p *Peer) UsualRoundTrip() time.Duration { return time.Duration(p.trips.median.Load()) }
 
 // NoteAnswer records the round-trip time of a call that was sent at the given time and has just been answered. Use
-// it only for calls that the peer answers immediately. A call that overlaps the previous sample is ignored.
-// Otherwise one pause on either node could inflate all samples at once.
+// it only for calls that the peer answers immediately.
+//
+// It ignores a call that was sent before the last recorded call was answered. A pause on either node delays all
+// concurrent calls, and should inflate only one sample.
 func (p *Peer) NoteAnswer(requestSentAt time.Time) {
 	t := &p.trips
 	answered := now()

@@ -14,8 +14,9 @@ import (
 // while a single writer writes the other.
 //
 // The writer is usually a dedicated goroutine, woken by a sender. The writeCoalescer delays it while other senders
-// are about to run, so that many frames share one system call. A reader at the end of a batch, or a lone sender,
-// may act as the writer for one non-blocking write. The dedicated goroutine then writes whatever remains.
+// are about to run, so that many frames share one system call. A lone sender may instead make one non-blocking
+// write itself. So may the connection's reader goroutine, to send the replies to a batch of requests. The dedicated
+// goroutine then writes whatever remains.
 //
 //	idle --send, flush--> writing --nothing left--> idle
 //
@@ -35,8 +36,9 @@ type frameWriter struct {
 	readerWillFlush atomic.Bool
 	// compresses is set by the handshake if compression is enabled. It applies to both directions.
 	compresses atomic.Bool
-	// allClientsQueued points to the endpoint's total of bytes queued for clients, which excludes a small allowance
-	// per client (perClientReservedBytes). It is nil if the peer is a node.
+	// allClientsQueued points to a counter, shared by the endpoint's client connections, of the bytes waiting to be
+	// sent. The first perClientReservedBytes of each connection are not counted. The pointer is nil if the peer is
+	// a node.
 	allClientsQueued *atomic.Int64
 
 	mu struct {
@@ -64,7 +66,8 @@ type frameWriter struct {
 }
 
 const (
-	// maxReusedBufferBytes is the capacity of the largest buffer that a connection keeps for itself.
+	// maxReusedBufferBytes is the capacity of the largest buffer that a connection keeps for its next write. Larger
+	// buffers are released for others to reuse.
 	maxReusedBufferBytes = 1 << 20
 	// clientChunkBytes is the size of one blocking write to a client, which the client must read within
 	// WriteTimeout.

@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// A table maps names to a mirror's entries. One goroutine modifies it, and once it is shared, others may read it
-// without a lock. Names added before the table is shared go into a plain map, since a sync.Map takes several times
-// as long to fill.
+// A table holds the in-memory entries of a [Mirror], by name. One goroutine modifies it, and once it is shared,
+// others may read it without a lock. Names added before the table is shared go into a plain map, since a sync.Map
+// takes several times as long to fill.
 type table[T any] struct {
 	// shared is set once other goroutines may read the table. From then on, slotIndex and slots do not grow.
 	shared     bool
