@@ -143,8 +143,9 @@ func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (Back
 	return db.reportBackup(done), err
 }
 
-// PruneBackups deletes old incremental backups. The backup argument is a BackupInfo.Dir. The effect is the same as
-// if BackupIncremental had been given this value of keep when it wrote that backup.
+// PruneBackups deletes old incremental backups. The backup argument is a BackupInfo.Dir, and keep is the number of
+// backups to retain, counting back from and including that one. Newer backups are neither counted nor deleted. If
+// all the counted backups may lack data, the newest complete backup before them is retained too.
 //
 // Use it to back up a whole cluster: call BackupIncremental on each member with keep set to math.MaxInt32, and
 // prune only after all have succeeded. Otherwise, repeated failures on one member would let the other members
@@ -333,8 +334,8 @@ type ArchiveStatus struct {
 	// Behind is how far the archive lags: the age of the latest restorable state. If nothing can be restored yet,
 	// it is the time since the node started.
 	Behind time.Duration
-	// Gaps lists the most recent intervals within the restorable range that cannot be restored. A gap is detected
-	// within about a minute.
+	// Gaps lists the most recent intervals that cannot be restored although they lie between RestorableFrom and
+	// RestorableUntil. A gap is detected within about a minute.
 	Gaps []Gap
 	// Fault is a human-readable description of any member's problem with the archive, and how to fix it.
 	Fault string
@@ -440,8 +441,8 @@ func (o *Options) archiveMemoryBytes() int64 {
 	return min(o.MemoryBytes/4, max(o.MemoryBytes/8, 64<<20), 1<<30)
 }
 
-// archiveBufferBytes returns the size of each of the archiver's two upload buffers. They share the archive's memory
-// with the objects in transit, whose size is fixed.
+// archiveBufferBytes returns the size of each of the archiver's two upload buffers. It leaves part of the archive's
+// memory for the objects that are being transferred.
 func (o *Options) archiveBufferBytes() int {
 	const transitBytes = 16 << 20
 	memory := o.archiveMemoryBytes()
@@ -516,8 +517,8 @@ func (db *DB) isLowOnDiskSpace() bool {
 	})
 }
 
-// lastUploadTimeout is how long Close waits for the final archive upload. Shutdown reserves at most this much of
-// its time for the upload.
+// lastUploadTimeout is how long Close waits for the final archive upload. Shutdown ends its other work up to this
+// long before its deadline, to leave time for that upload.
 const lastUploadTimeout = 5 * time.Second
 
 // closeArchive makes the final upload. It waits for minTimeout or until the deadline of ctx, whichever is later.

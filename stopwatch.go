@@ -33,8 +33,8 @@ func (db *DB) startStopwatch(call callKind, level Consistency) stopwatch {
 	return stopwatch{db: db, began: run.Now(), running: true, call: call, level: level}
 }
 
-// prepareForGet initializes s, but starts it only if latencies are measured. A get from memory cannot be slow, so
-// it need not read the clock.
+// prepareForGet initializes s for a Get. It starts the stopwatch only if latency measurement is on. Otherwise the
+// Get starts it later if needed, so that a fast read from memory avoids reading the clock.
 func (s *stopwatch) prepareForGet(db *DB, level Consistency) {
 	s.db = db
 	s.level = level
@@ -197,7 +197,8 @@ func (s *stopwatch) logSlowOrFailedCall(took time.Duration, entry report.SlowCal
 	s.db.slowLog.Add(entry)
 }
 
-// appendFailedOwners appends the owners that made a call fail, unless causes names them already.
+// appendFailedOwners extends the list of a failed call's causes with the replica failures in err. It adds no
+// duplicates.
 func (s *stopwatch) appendFailedOwners(causes []string, err error) []string {
 	e, ok := errors.AsType[*QuorumError](err)
 	if !ok {
@@ -208,8 +209,8 @@ func (s *stopwatch) appendFailedOwners(causes []string, err error) []string {
 		cause := activity.WaitingForMember(r.Node)
 		switch {
 		case r.Err == nil, hasWaits && errs.IsAny(r.Err, errs.NoAnswer, errs.Timeout):
-			// Skip a replica that succeeded. Also skip a timeout if the delay already has a known cause, because
-			// the replica may have been asked only just before the deadline.
+			// Do not blame a replica that succeeded. Do not blame one that timed out either, if something else is
+			// known to have delayed the call. That delay may have left the replica no time to answer.
 			continue
 		case r.Err == errs.Superseded:
 			cause = activity.OtherCalls

@@ -131,7 +131,7 @@ var routes = map[string]route{
 	"/console/api/keys":  {(*handler).serveKeyList, access.List},
 	"/console/api/top":   {(*handler).serveHotKeys, access.List},
 	"/console/api/usage": {(*handler).serveUsage, access.List},
-	"/console/api/slow":  {(*handler).serveSlowCalls, access.Open}, // checks access itself, to accept either token
+	"/console/api/slow":  {(*handler).serveSlowCalls, access.Open}, // checks access itself: Status or List is enough
 }
 
 func findRoute(path string) (route, bool) {
@@ -156,9 +156,9 @@ func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller,
 	case h.keyGuard.HasToken():
 		return h.keyGuard.Authenticate(r)
 	}
-	// The request asks for stored data, which has no token of its own in Options.Keys. Check the console's general
-	// credentials first, and then the remaining requirements of Options.Keys. A caller with an access grant needs
-	// the second check only if a certificate is required.
+	// The request is for keys or values, and Options.Keys sets no token. The caller must then satisfy both the
+	// console's general credentials and the other settings in Options.Keys. A caller with an access grant is exempt
+	// from Options.Keys, unless Keys.RequireCertificate is set.
 	caller, p := h.guard.Authenticate(r)
 	if p == nil && (caller.Grant() == "" || h.keyGuard.RequireCertificate) {
 		withoutGrants := *h.keyGuard

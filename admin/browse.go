@@ -37,8 +37,9 @@ func (h *handler) serveKeyList(w http.ResponseWriter, r *http.Request) {
 // readKeyList returns one page of keys for the console, reading each key from one owner. The URL parameters "after"
 // (a key) and "from" (a key hash) say where to resume.
 //
-// If the parameter "group" is given, "prefix" filters the names within that group. Otherwise "prefix" matches both
-// plain keys and group names, as in the usage report.
+// If the parameter "group" is given, "prefix" filters the names within that group. Otherwise "prefix" is matched
+// against the name of each key's group, or against the key itself if it has no group. The usage report treats
+// prefixes in the same way.
 func (h *handler) readKeyList(r *http.Request) (keyListPage, error) {
 	l := keyListPage{Items: []itemPreview{}}
 	q, err := parseQuery(r)

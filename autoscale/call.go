@@ -12,9 +12,8 @@ import (
 // order.
 const maxTries = 5
 
-// canCallProvisioner reports whether this member may call the provisioner now. After a failed call, it must wait
-// for a backoff. If another member is making the call, this member may take over only once that member is gone or
-// has timed out.
+// canCallProvisioner reports whether this member may call the provisioner now. A failed call is retried only after
+// a backoff. Another member's call can be taken over only if the call has timed out or its caller is gone.
 func (s *scaler) canCallProvisioner(status kvstore.Status) bool {
 	in := s.intent
 	age := run.Since(s.intentSeen)
@@ -25,8 +24,9 @@ func (s *scaler) canCallProvisioner(status kvstore.Status) bool {
 	return actor == nil || actor.Self || actor.State == "dead" || age-2*s.Interval > s.Timeout
 }
 
-// callProvisioner asks the provisioner to start or stop the node that is being added or removed. It first records
-// in the cluster that this member is making the call. The node must not currently be a cluster member.
+// callProvisioner asks the provisioner to start a node that has yet to join, or to stop a node that is outside the
+// cluster. It must not be used on a current member. Before the call, it records in the cluster that this member is
+// making it.
 func (s *scaler) callProvisioner(ctx context.Context) error {
 	do := s.provisioner.Stop
 	onSuccess := stepIdle
@@ -82,8 +82,9 @@ func (s *scaler) claimStep(ctx context.Context) (claimed agreedScalingState, ok 
 	return claimed, ok, err
 }
 
-// releaseClaim records that this member is no longer executing the current scaling step, by changing the cluster's
-// scaling state from claimed to next. It does nothing if another member has taken over the step.
+// releaseClaim records that this member is no longer executing the current scaling step. The parameter claimed is
+// the state that claimStep returned, and next is the state that replaces it. Nothing changes if another member has
+// taken over the step.
 func (s *scaler) releaseClaim(ctx context.Context, claimed, next agreedScalingState) error {
 	for {
 		if err := s.reloadScalingState(ctx); err != nil || s.intent != claimed {

@@ -92,8 +92,9 @@ func (c *archiveComparer) readKeysFromCluster(ctx context.Context, suspects []po
 	return c.readFromCluster(ctx, keys)
 }
 
-// dropKeysChangedInCluster rereads the keys that appeared to differ from the archive, and drops those that a recent
-// write or expiry explains. It returns the remaining keys with their current versions.
+// dropKeysChangedInCluster rereads the keys that appeared to differ from the archive. It drops the keys that were
+// written recently or are about to expire, because they are allowed to differ. It returns the remaining keys with
+// their current versions.
 func (c *archiveComparer) dropKeysChangedInCluster(ctx context.Context, suspects []possibleMismatch) (left []possibleMismatch, err error) {
 	for batch := range slices.Chunk(suspects, suspectBatchSize) {
 		items, err := c.readKeysFromCluster(ctx, batch)
@@ -151,8 +152,8 @@ func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []poss
 	for i, live := range items {
 		archived := archivedItems[suspects[i].key]
 		wasInFlight := c.archiveStalled && live.Modified.After(archived.Modified) && live.Modified.After(c.Comparison.At.Add(-clockMargin))
-		// If the key now has no version, its tombstone may have been garbage-collected since the previous read. Do
-		// not mistake that change of version for a new write.
+		// A changed version normally means that the key was written again. But a key can also lose its version
+		// without a write, when its tombstone is garbage-collected.
 		wasPurged := live.Version.Equal(kvstore.Version{})
 		wasRewritten := !live.Version.Equal(suspects[i].version) && !wasPurged
 		switch {

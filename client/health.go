@@ -50,8 +50,9 @@ type nodeHealth struct {
 	// rank is a random number that orders the nodes. A busy client concentrates its writes on the lowest-ranked
 	// nodes, so that the writes share disk syncs.
 	rank uint64
-	// bundleWeight is the total weight of this node's in-flight calls that any replica could have coordinated. At
-	// maxBundleWeight, the client prefers another replica.
+	// bundleWeight measures how much work the client has concentrated on this node. It sums the weights of the
+	// in-flight calls, counting only calls that could have gone to any replica. At maxBundleWeight, the client
+	// prefers another replica.
 	bundleWeight atomic.Int32
 }
 

@@ -53,8 +53,9 @@ type updateTask struct {
 	stopwatch coord.UpdateFuncTimer
 }
 
-// annotateErrorIfFuncWasSlow adds an explanation to err if the user's Update function used up the call's time. It
-// does so even if err is not a timeout, because the node gives up slightly before the deadline.
+// annotateErrorIfFuncWasSlow adds an explanation to a QuorumError if the user's Update function took most of the
+// call's time. The error need not be a timeout: the node gives up slightly before the client's deadline, so the
+// client may get another error first.
 func (u *updateTask) annotateErrorIfFuncWasSlow(err error) error {
 	q, ok := err.(*kvstore.QuorumError)
 	slow := u.stopwatch.SlowFunctionError(u.deadline)
@@ -76,8 +77,8 @@ func (u *updateTask) attempt(r *route) error {
 		return u.noReplyError(nil, err, false)
 	}
 	if end := run.Now().Add(r.MaxRequest); end.Before(u.deadline) {
-		// The node gives up on an Update after MaxRequest. All nodes have that limit, so the shortened deadline
-		// also applies to retries on other nodes.
+		// Shorten the deadline to the node's time limit for a request, after which the node would give up anyway.
+		// All nodes have such a limit, so keep the new deadline for retries on other nodes.
 		u.deadline = end
 	}
 	u.firstRequest.Number = u.client.lastOperationID.Add(1)
@@ -126,7 +127,7 @@ func (u *updateTask) attempt(r *route) error {
 	finished = p.Number == next.Number
 	if err == nil && u.aborted == nil {
 		if len(p.Body) == 0 {
-			// The node stored the value that the client sent last, and did not send it back.
+			// The reply omits the stored value, because it is the value that this client has just sent.
 			p.Item.Value = bytes.Clone(next.Value)
 		}
 		u.item = itemFromWire(u.key, &p.Item)
@@ -134,9 +135,9 @@ func (u *updateTask) attempt(r *route) error {
 	return err
 }
 
-// reportFuncError tells the node that the Update function returned an error. The error may be based on an
-// uncommitted value, so the node checks that the function's input was current before it aborts the Update. If the
-// input was not current, the reply in p asks the client to run the function again.
+// reportFuncError tells the node that the Update function returned an error. An uncommitted input value may have
+// caused the error, so the node aborts the Update only if the function saw the key's current value. Otherwise, its
+// reply in p asks the client to run the function again.
 func (u *updateTask) reportFuncError(r *route, reason error, sentValue bool, p *wire.Reply) error {
 	q := wire.Request{Op: wire.Stop, Number: u.firstRequest.Number}
 	// Ask the node to verify that the Update function saw the current value. Nodes up to version 0.2.0 reject this

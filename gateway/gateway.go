@@ -63,8 +63,8 @@ type Options struct {
 	TLS *tls.Config
 	// MaxConnections limits the open connections. The default is 2,048, or an eighth of the process's open-file
 	// limit if that is less. At the limit, the connection that has been idle or unauthenticated for longest is
-	// closed. One sixteenth of the slots is reserved for Next, so that health probes get through, and another
-	// sixteenth for requests other than watches.
+	// closed. One sixteenth of the connections is reserved for the handler in Options.Next, so that health probes
+	// get through. Another sixteenth is reserved for requests other than watches.
 	MaxConnections int
 	// Logger receives connection errors. If it is nil, nothing is logged.
 	Logger *slog.Logger

@@ -18,9 +18,9 @@ var (
 		"how many seeds kvtest.Seeds runs, instead of its default; also -seeds, unless the program has such a flag")
 )
 
-// shortNamesFlag is an internal flag that defines -seed and -seeds as aliases, unless the program uses those names
-// itself. That is not yet known during init, so this package adds the flag to os.Args to have it run during flag
-// parsing.
+// shortNamesFlag is an internal flag whose callback defines the aliases -seed and -seeds, unless the program has
+// flags with those names. The program may define its flags after this package's init, so init only inserts this
+// flag into os.Args. The callback then runs during flag parsing, when all flags are known.
 const shortNamesFlag = "kvtest.short-names"
 
 // shortName matches -seed or -seeds followed by a number, in arguments that are joined by newlines.

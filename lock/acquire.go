@@ -71,8 +71,8 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 		case ctx.Err() == nil:
 			lastErr = err
 		}
-		// The first attempt gives way to callers that are already waiting. Later attempts skip that check: a queued
-		// caller tries only on its turn, and a caller whose write may have taken the lock must find out if it did.
+		// In two cases, later attempts skip the check for waiters. After ErrHeld, this caller joins the queue and
+		// tries only on its turn. If its own write may have taken the lock, it must write again to find out.
 		if errors.Is(err, ErrHeld) || c.mayHoldLock {
 			attempt = c.tryLock
 		}
@@ -114,8 +114,8 @@ type contender struct {
 	began   time.Time
 	arrival gateClaim
 
-	// wasFarFromHead is set if this waiter ever stood far back in the queue. If such a waiter advances and then
-	// times out just before its turn, it marks the queue as overloaded.
+	// wasFarFromHead is set if this waiter ever stood far back in the queue. It helps to detect overload: if the
+	// waiter later times out near the head, the queue is moving but is too long.
 	wasFarFromHead bool
 
 	queueAhead precedingQueue
@@ -184,7 +184,8 @@ func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
 	return c.tryLock(ctx)
 }
 
-// readHolderAsError reads the lock's key and returns an ErrHeld that contains the result, as Try documents.
+// readHolderAsError builds the ErrHeld that Try returns. It reads the lock's key, so that the error can include the
+// lock's current item.
 func (c *contender) readHolderAsError(ctx context.Context) error {
 	it, err := c.kv.Get(ctx, c.name, kvstore.Strong)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
@@ -301,8 +302,7 @@ func (c *contender) didWriteReachNode(err error) bool {
 	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded {
 		return true
 	}
-	// A remote client's write may have failed before it reached a node. An error that states the required quorum
-	// size can only have come from a node.
+	// Only a node fills in QuorumError.Required, so that field proves that a remote client's write reached a node.
 	failed, ok := errors.AsType[*kvstore.QuorumError](err)
 	return ok && failed.Required > 0
 }
@@ -316,7 +316,7 @@ func (c *contender) abandonAcquire(ctx context.Context, err error) error {
 	mayStayLocked := false
 	if c.mayHoldLock {
 		// Delete the lock's key even if it seems absent, because this contender's write may have reached a minority
-		// of the replicas. The delete cannot undo a write that is still on its way to a node.
+		// of the replicas. A write that is still in flight may arrive after the delete and leave the lock taken.
 		_, removeErr := c.deleteIfOwned(ctx, kvstore.IfAbsent)
 		mayStayLocked = removeErr != nil || c.writeInFlight
 	}
@@ -338,7 +338,7 @@ type acquireError struct {
 func (e acquireError) Error() string { return e.subject + ": " + e.outcome.Err.Error() }
 func (e acquireError) Unwrap() error { return e.outcome }
 
-// A lockHeldError wraps ErrHeld together with the conflict that revealed the holder.
+// A lockHeldError wraps both ErrHeld and a conflict error, which may contain the lock's current item.
 type lockHeldError struct{ conflict error }
 
 func (lockHeldError) Error() string     { return "held by another" }

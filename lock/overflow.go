@@ -28,9 +28,9 @@ const (
 	counterFormat = "next waiter %d"
 )
 
-// An overflowQueue is one waiter's handle on the keys that order a lock's waiters once the front queue is full.
-// Each such waiter takes a sequence number from a shared counter. The number selects a segment, which is a queue in
-// its own key:
+// An overflowQueue is one waiter's view of the back of a long wait queue. A lock's first waiters share one key, the
+// front queue. When that is full, each further waiter takes a sequence number from a shared counter. The number
+// selects a segment, which is a queue in its own key:
 //
 //	lock <- front queue <- segment 0 <- segment 1 <- ...
 //

@@ -52,7 +52,8 @@ type Diff struct {
 // their digests, and compared part by part.
 type splitLeaf struct {
 	leaf uint32
-	// span is the range of record digests that is divided into parts.
+	// span limits the comparison to the leaf's records whose salted digests are in this range. Each part of the
+	// leaf covers one subrange.
 	span Range
 	// indexes lists the parts of the leaf that differ between the two replicas.
 	indexes []uint32

@@ -25,8 +25,8 @@ type leafSelection struct {
 	leaf Range
 	salt Salt
 	span Range
-	// indexes lists the selected parts of the digest range, in ascending order. If it is empty, the whole range is
-	// selected.
+	// indexes lists the selected parts of the leaf, in ascending order. Each part holds the records whose salted
+	// digests fall in one subrange of span. An empty list selects all parts.
 	indexes []uint32
 }
 
@@ -45,9 +45,8 @@ func (s *leafSelection) contains(shortDigest uint64) bool {
 	return ok
 }
 
-// leafPartCount returns the number of parts into which a leaf is split when it has too many records for one reply.
-// span is the range of record digests to divide. The result is the constant [Slices], or less if span is very
-// small.
+// leafPartCount returns how many parts result from splitting span, a range of record digests. There are [Slices]
+// parts unless the range is very narrow.
 func leafPartCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
 
 // A listedRecord identifies a record in a reply by its token and its 8-byte salted digest.
@@ -75,8 +74,8 @@ func (s *leafSelection) scanRecords(read Reader, visit func(e listedRecord, d Di
 // halveSelection drops the second half of the selected parts of the leaf, to make the reply smaller.
 func (s *leafSelection) halveSelection() { s.indexes = s.indexes[:len(s.indexes)/2] }
 
-// digestRange returns the range of salted digests that s selects. s must select either its whole range or a single
-// part.
+// digestRange returns the range in which the salted digests of the selected records lie. s.indexes must have at
+// most one element, because several parts need not form one range.
 func (s *leafSelection) digestRange() Range {
 	if len(s.indexes) == 0 {
 		return s.span
@@ -86,9 +85,10 @@ func (s *leafSelection) digestRange() Range {
 
 var maxEntries = MaxEntries // Tests lower this limit.
 
-// listRecords returns the leaf's records that s selects. If they do not fit in one reply (MaxEntries), it shrinks
-// the selection. If even one part of the leaf is too large, it subdivides that part and returns the subdivisions'
-// digests instead of records.
+// listRecords returns the selected records of the leaf, for one reply. If there are more than MaxEntries, it
+// removes parts of the leaf from s until the rest fit or only one part is left.
+//
+// If the records still do not fit, it splits them into smaller parts, and returns one digest per part instead.
 func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts *leafPartDigests, err error) {
 	var digests []Digest // full digest of each entry
 	err = s.scanRecords(read, func(e listedRecord, d Digest) {

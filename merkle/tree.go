@@ -46,12 +46,12 @@ func (t *Tree) Node(level, i int) Digest {
 
 const treeFormat = 1
 
-// Append appends the encoding of the tree to dst: 34 bytes and 16 for each leaf. The encoding is, with sizes in
-// bytes:
+// Append appends the encoding of the tree to dst. It has a 34-byte header and 16 bytes per leaf. The fields are,
+// with sizes in bytes:
 //
 //	format 1 = 0x01 | shape 17 | check 16 | leaves, 16 each, in token order
 //
-// The check is the digest of the shape followed by the root.
+// The check field is one digest computed over both the shape and the root, in that order.
 func (t *Tree) Append(dst []byte) []byte {
 	dst = append(dst, treeFormat)
 	dst = t.shape.Append(dst)
@@ -69,7 +69,7 @@ func (t *Tree) checksum() Digest {
 }
 
 // Decode decodes the output of [Tree.Append]. It recomputes the inner nodes, so corruption anywhere results in
-// [ErrMalformed]. The tree takes 4/3 as much memory as data.
+// [ErrMalformed]. The decoded tree is about a third larger than its encoding.
 func Decode(data []byte) (*Tree, error) {
 	if len(data) == 0 || data[0] != treeFormat {
 		return nil, fmt.Errorf("%w: no tree of format %d", ErrMalformed, treeFormat)

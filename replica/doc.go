@@ -11,8 +11,11 @@
 //	  Write.Ack / Superseded / Fail  ◀──   Reply
 //	  Write.Verdict: pending, done, restamp, impossible
 //
+// The verdict [Restamp] tells the coordinator to retry the write with a higher timestamp.
+//
 // A causal write takes two steps. Any node forwards it to an owner, which stores it and then sends the resulting
-// record to the other owners. A node whose clock is wrong forwards every call to another member in the same way.
+// record to the other owners. A node whose clock is wrong also uses a ForwardRequest, to have another member
+// coordinate each of its calls.
 //
 //	any node                  owner, coordinating             other owners
 //	  ForwardRequest ───────▶   reads, merges, syncs

@@ -75,7 +75,8 @@ type Mark struct {
 	Partition uint32
 }
 
-// StoreKey returns the mark's key in the system key space. The stored value is empty. The key has this form:
+// StoreKey returns the system key under which this dirty mark is stored, with an empty value. The key has this
+// form:
 //
 //	"mark/" | target, 16 hexadecimal digits | "/" | partition, 5 decimal digits
 func (m Mark) StoreKey() []byte {

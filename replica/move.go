@@ -27,8 +27,9 @@ type Pull struct {
 	Above uint64
 	// Promise, if not 0, asks the owner to reject future writes with timestamps up to this value.
 	//
-	// A node sets it while recovering lost data. One of its lost writes may still be on its way to the owner. If
-	// the owner accepted that write after sending the page, the node would not get it back.
+	// A node sets it while recovering lost data. A write that the node acknowledged before the loss may not have
+	// reached this owner yet. If the owner accepted that write after sending the page, the node would not recover
+	// it.
 	Promise uint64
 	// Bytes is the requested page size.
 	Bytes uint64
@@ -45,7 +46,7 @@ type Pull struct {
 const (
 	pullHeaderSize = 9 * 8
 	haveEntrySize  = 16
-	// A Pull requests raw SSTable blocks by adding a dummy entry to its list of records to skip (Pull.Have).
+	// Pull.Blocks is encoded as a dummy entry at the end of the Pull.Have list, where older releases ignore it.
 	// blocksToken and blocksFormat are that entry's token and fingerprint.
 	blocksToken  = math.MaxUint64
 	blocksFormat = 1

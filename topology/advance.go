@@ -11,8 +11,8 @@ import (
 
 // A Report describes a member's health and rebalancing progress during one epoch.
 type Report struct {
-	// Dead is set if the failure detector has declared the member dead. Overdue is set if the dead member has been
-	// silent for so long that its join, if it is joining, should no longer be awaited.
+	// Dead is set if the failure detector has declared the member dead. Overdue is set if it has also been silent
+	// for a long time. The cluster stops waiting for a joining member that is overdue.
 	Dead, Overdue bool
 	// Answered is set if the member itself supplied the fields below during this epoch. Information relayed by
 	// other nodes does not count, because it could predate the current rebalancing.
@@ -173,9 +173,9 @@ func (s *rebalancePlanner) tryChangeWithoutMovingData() (*Epoch, error) {
 	return nil, nil
 }
 
-// canRemoveLeavingMember reports whether member i has delivered its sloppy-quorum hints and finished its client
-// calls. A member that is permanently gone can be removed at once. So can a node that died while joining, because
-// it stores no such hints.
+// canRemoveLeavingMember reports whether the member at index i can be removed now. A member must first deliver its
+// sloppy-quorum hints and finish its client calls. There are two exceptions: a member that is permanently gone, and
+// a node that died while joining, which stores no sloppy-quorum hints.
 func (s *rebalancePlanner) canRemoveLeavingMember(i int) bool {
 	switch st, r := s.Standings[i], s.reports[i]; {
 	case st.Lost, st.Joining && r.Dead:
@@ -275,8 +275,8 @@ func (e *Epoch) hasTooFewReplicas(r *ring.Ring) bool {
 	return err != nil || len(r.Owners(0)) < len(planned.Owners(0))
 }
 
-// membersInMove calls membersOf for each partition whose owners are changing, and returns the set of all members
-// listed.
+// membersInMove returns the members that have a certain role, such as new owner, in any moving partition. membersOf
+// returns the indexes of the members that have that role in partition p.
 func (e *Epoch) membersInMove(membersOf func(p int) []int32) (members bitSet) {
 	for p := range e.Ring.Select(e.Moving).All() {
 		for _, i := range membersOf(p) {
@@ -286,13 +286,14 @@ func (e *Epoch) membersInMove(membersOf func(p int) []int32) (members bitSet) {
 	return members
 }
 
-// mustCancelMove reports whether the running partition move must be cancelled and planned again. That is the case
-// if:
-//   - a partition's old owners have a working majority, but its new owners do not
-//   - most of a partition's new owners are permanently gone, unlike its old owners
-//   - data is moving to a member that is leaving or is no longer meant to become an owner
-//   - data is moving away from an owner that is now meant to keep it
-//   - a joining node has been dead for too long, or is unavailable and holds up other changes
+// mustCancelMove reports whether the running partition move must be cancelled and planned again. Unless cancelling
+// would lose data, any of these reasons is enough:
+//   - A partition's old owners have a working majority, but its new owners do not.
+//   - A partition has permanently lost a majority of its new owners, but not of its old owners.
+//   - Data is moving to a member that is leaving or is no longer meant to become an owner.
+//   - Data is moving away from an owner that is now meant to keep it.
+//   - Data is moving to a joining node that has been dead for too long.
+//   - Data is moving to an unavailable joining node while other changes are waiting.
 func (s *rebalancePlanner) mustCancelMove() bool {
 	if s.cancellingMoveWouldLoseData() {
 		return false

@@ -21,23 +21,24 @@ const flagHasOrigin = 2
 // maxEpochBytes limits an encoded epoch so that it fits in a message along with the other fields.
 const maxEpochBytes = MaxMessageBytes - 4<<10
 
-// AppendBinary appends the encoding of e: equal epochs have equal encodings. The error
-// is always nil. The encoding is, with sizes in bytes:
+// AppendBinary appends the encoding of e. Equal epochs have equal encodings, and the error is always nil. The parts
+// follow in this order, with sizes in bytes. [Epoch.Format] describes the four formats.
 //
-//	"kve1" | cluster 16 | number 8 | prev 32 | sloppy 1 | name string | ring blob
-//	| per node of the ring: address string, UID 8 | CRC32C of all before
+//	header:    "kve1" to "kve4", by format | cluster 16 | number 8 | prev 32 | sloppy 1
+//	origin:    blob, only if the sloppy byte has the bit flagHasOrigin (format 4)
+//	placement: name string | ring blob | per member: address string, UID 8
+//	policy:    owners 8 | persistent 1 | replace after 8, in nanoseconds (format 4)
+//	movable:   1 byte, set if the rebalancing state follows (formats 3 and 4)
+//	state:     the rebalancing state (always in format 2, never in format 1)
+//	checksum:  CRC32C of all preceding bytes
 //
-// Format 2 has "kve2", and before the checksum:
+// The rebalancing state holds each member's [Standing], then the plan, and then each [Hold]:
 //
-//	per node: goal's zone string, data centre string, weight 8; joining 1, leaving 1, lost 1,
-//	          expelled 1; former UIDs 1, 8 each
-//	| goal N 1 | intent blob | moving 1 [| since 8 | stamp 8 | ring blob] | (held id string, by 8)*
-//
-// Format 3 has "kve3", and before the checksum: movable 1 [| what format 2 has there].
-//
-// Format 4 has "kve4", and a policy before movable: owners 8 | persistent 1 | replace after 8, in nanoseconds.
-// Each node's former UIDs are followed by: standby 1 | stop 8 | turn 1. If sloppy has the bit flagHasOrigin, an
-// origin blob follows it.
+//	standing: target zone string | target data centre string | target weight 8
+//	          | joining 1 | leaving 1 | lost 1 | expelled 1 | count 1 | former UIDs, 8 each
+//	          | in format 4: standby 1 | stop 8 | turn 1
+//	plan:     goal N 1 | intent blob | moving 1 | if moving: since 8 | stamp 8 | ring blob
+//	hold:     ID string | by 8
 func (e *Epoch) AppendBinary(b []byte) ([]byte, error) {
 	start := len(b)
 	b = append(append(b, epochMagics[e.Format()]...), e.Cluster[:]...)

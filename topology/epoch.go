@@ -74,8 +74,8 @@ type Epoch struct {
 // Bootstrap returns the first epoch of a new cluster whose only member is self, which must have a weight above 0.
 // The partition and replica counts are passed to ring.New.
 //
-// The epoch uses the oldest encoding. Before using it, the caller may set Ballots to enable per-key Paxos, and
-// additionally Roles to enable standbys.
+// Per-key Paxos and standbys are disabled, so the epoch has format 1 (see [Epoch.Format]). Before using the epoch,
+// the caller may set Ballots to enable Paxos, or both Ballots and Roles to enable standbys too.
 func Bootstrap(cluster [16]byte, name string, self Member, partitions, replicas int, sloppy bool) (*Epoch, error) {
 	if cluster == [16]byte{} {
 		return nil, fmt.Errorf("topology: the cluster id is zero, draw a random one")
@@ -209,8 +209,9 @@ func (e *Epoch) isDirectSuccessorOf(prev *Epoch, prevHash [32]byte) bool {
 		e.Format() >= prev.Format() && (e.Movable() || !prev.Movable()) && e.Ring.Partitions() == prev.Ring.Partitions()
 }
 
-// supersedes reports whether a node whose newest epoch is prev may adopt e. Either e must directly follow prev, or
-// it must be a later, self-contained epoch of the same cluster (see [Epoch.Movable]).
+// supersedes reports whether a node whose newest epoch is prev may adopt e. Normally e must directly follow prev.
+// The node may skip ahead to a later epoch of the same cluster only if that epoch can be used without its
+// predecessors (see [Epoch.Movable]).
 func (e *Epoch) supersedes(prev *Epoch, prevHash [32]byte) bool {
 	if !e.Movable() || (prev != nil && e.Number <= prev.Number+1) {
 		return e.isDirectSuccessorOf(prev, prevHash)
@@ -226,8 +227,8 @@ type epochBuilder struct {
 	Epoch
 	prev    *Epoch
 	entries []memberEntry
-	// changedPartitions holds the partitions that count as changed in the new epoch. Their owners will refuse
-	// requests from nodes that still use an earlier epoch.
+	// changedPartitions holds the partitions whose owners will refuse requests from nodes that have not yet adopted
+	// the new epoch.
 	changedPartitions ring.Set
 }
 
@@ -256,8 +257,8 @@ func (d *epochBuilder) findEntry(id string) *memberEntry {
 	return nil
 }
 
-// retainMembers keeps only the given members. If a removed member had postponed another node's join (see [Hold]),
-// that join may now proceed.
+// retainMembers removes all members except the given ones. It also drops each [Hold] that a removed member had
+// placed, so that the joining node named in the Hold can receive data.
 func (d *epochBuilder) retainMembers(entries []memberEntry) {
 	d.entries = entries
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool {

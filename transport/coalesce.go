@@ -12,9 +12,9 @@ import (
 //
 // Yielding the processor is not enough for this, because an idle processor resumes the writer immediately.
 type writeCoalescer struct {
-	// holdCredit is a countdown that shows whether the application still batches its messages with Mux.Hold.
-	// Each Hold resets it, and socket reads and writes decrement it. At zero, connections fall back to yielding the
-	// processor so that messages can accumulate.
+	// holdCredit is positive if Mux.Hold was called recently. Each Hold sets it to maxHoldCredit, and socket reads
+	// and writes count it down. At zero, connections stop relying on Hold to batch their messages, and yield the
+	// processor instead.
 	holdCredit atomic.Int32
 	// holds is the number of Mux.Hold calls that have not been released.
 	holds atomic.Int32
@@ -39,8 +39,8 @@ const (
 	maxCoalesceBytes = 32 << 10
 )
 
-// maxHoldCredit is the number of socket reads and writes for which a call of Mux.Hold counts as recent. Without
-// a recent Hold, connections batch messages by yielding the processor before they write.
+// maxHoldCredit limits how long connections rely on Mux.Hold to batch messages. After this many socket reads and
+// writes without a Hold, they batch by yielding the processor instead.
 const maxHoldCredit = 16
 
 // Hold delays outgoing messages until the matching Release. Call it just before waking a goroutine that is likely
@@ -63,7 +63,7 @@ func (m *Mux) Release() {
 }
 
 // useHoldCredit reports whether Mux.Hold was called recently, which shows that the application batches its own
-// messages. After each Hold, useHoldCredit returns true maxHoldCredit times.
+// messages. Each call uses up one unit of holdCredit, so the result turns false unless Hold is called again.
 func (wc *writeCoalescer) useHoldCredit() (holdWasRecent bool) {
 	return wc.holdCredit.Load() > 0 && wc.holdCredit.Add(-1) >= 0
 }

@@ -1,9 +1,10 @@
 package vclock
 
-// AppendSkeleton appends an encoded set to dst without the bytes of its values. This skeleton consists of the
-// history and each sibling's dot, flags, deadline and length. A dot identifies one write (invariant I6), so two
-// sets of a key are equal if their skeletons are. The cost of hashing a skeleton does not depend on the size of the
-// values.
+// AppendSkeleton appends an encoded set of siblings to dst, omitting the bytes of their values. What remains is the
+// skeleton: the history, and each sibling's dot, flags, deadline and length.
+//
+// A dot identifies one write (invariant I6), so two replicas of a key are equal if their skeletons are. The cost of
+// hashing a skeleton does not depend on the size of the values.
 //
 // If the encoding is corrupt, everything from that point on is appended unchanged.
 func AppendSkeleton(dst, encodedSet []byte) []byte {
