@@ -46,8 +46,8 @@ type Undone struct {
 // Keys whose value or expiry changed after until are skipped, as are keys that had conflicting values. Keys that
 // already have their earlier value are omitted from the result.
 //
-// A Prefix reverts only keys that are not in a [kvstore.Group]. If a group's name begins with the prefix, the
-// group's changed keys are reported as skipped. Use [Archive.UndoKeys] to revert them.
+// A Prefix does not select a [kvstore.Group] by its name. If a group's name begins with the prefix, the group's
+// changed keys are reported as skipped. Use [Archive.UndoKeys] to revert them.
 //
 // Undo is not atomic. After an error it returns what it has done so far, and it is safe to repeat. It holds the
 // names of the keys in memory.

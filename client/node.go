@@ -134,7 +134,7 @@ func (n Node) streamProgress(ctx context.Context, q wire.Request, yield func(kvs
 // runLongOperation starts the operation q and polls the node until it ends. Each reply overwrites p.
 //
 // If onProgress is not nil, it is called after each progress report, with any error that the report carries. It can
-// return false to cancel the operation.
+// return false to cancel the request. A membership change continues even then.
 func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Reply, onProgress func(error) bool) error {
 	t, r, err := n.beginTask(ctx)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 //
 // In the layouts below, "|" separates fields, and a number after a field is its size in bytes. "each" repeats a
 // field as often as the preceding count says. "store" is a counter, set, register or map, depending on the kind.
-// The indented lines give the arguments for each value of the action byte.
+// The lines under "mutation" give the arguments for each value of the action byte.
 //
 //	state     0xf5 "crdt" | format 1 = 0x01 | kind 1 | uvarint length | context | actors | store
 //	context   as vclock writes a history

@@ -85,8 +85,7 @@ type queue struct {
 // A lock with many waiters has a chain of queues. A queue's flags are read by its own waiters, and by the first
 // waiter of the next queue in the chain.
 type queueFlags struct {
-	// A lock with many waiters has a chain of queues. serving means that all queues ahead of this one are empty, so
-	// its first waiter may take the lock.
+	// serving means that all queues ahead of this one are empty, so its first waiter may take the lock.
 	serving bool
 	// rebuilt means that the queue has been purged of dead waiters: its entries were dropped, and the live waiters
 	// had to rejoin.

@@ -134,7 +134,14 @@ func decodeIndexes(data []byte, limit uint64) ([]uint32, error) {
 // offset from leaf.Lo, in tokenOffsetWidth bytes.
 //
 // If there are too many records to list, they are divided into 4096 parts. The list is then replaced by the uvarint
-// 1, followed by the digest of each part.
+// 1, followed by the digest of each part. The layouts are, with sizes in bytes:
+//
+//	inner nodes    for each: 4 × digest 8
+//	leaves         for each: list
+//	parts          uvarint number of parts answered | list
+//
+//	list           uvarint 2*n | n × (token - leaf.Lo | digest 8)
+//	list too long  uvarint 1   | 4096 × digest 8
 
 // Answer appends the reply to request, at most [MaxReplyBytes] long, to dst. It returns [ErrMalformed] or
 // [ErrShape] for an invalid request. If the request asks for records, Answer calls read and returns any error from

@@ -13,8 +13,9 @@ import (
 // and another from y to z. The cost of an edge is the cost of y's replica minus the cost of x's. A replica that a
 // node held in the old ring is free, so an edge that undoes an earlier transfer can be negative.
 //
-// The result needs no more moves than any placement that gives each node its share, rounded up or down. To avoid a
-// move to an existing node, the result may leave a node one replica away from its rounded share.
+// The result needs no more moves than any placement that gives each node its rounded share (see
+// layout.shareFloor). To avoid a move to an existing node, the result may leave a node one replica away from its
+// rounded share.
 //
 // The algorithm requires a graph without negative cycles. There are none at first, because fillEmptySlots gives
 // each partition its cheapest owners regardless of load, and using shortest paths creates none. A solution exists

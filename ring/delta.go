@@ -15,6 +15,13 @@ import (
 //   - For each node of base that is gone or changed, its index plus one, as a varint. A zero ends the list.
 //   - For each new or changed node, the byte 1 and then the node. A zero ends the list.
 //   - For each changed partition, a varint that says how many unchanged partitions to skip, and then the partition.
+//
+// The layout is, with sizes in bytes:
+//
+//	epoch | replicas per data centre 1 | owners per partition 1
+//	| per node of base that is gone or changed: (index + 1) | 0
+//	| per node that is new or changed: (0x01 | node) | 0
+//	| per changed partition: (partitions to skip | partition)
 func (r *Ring) AppendDelta(b []byte, base *Ring) []byte {
 	b = append(binary.AppendUvarint(b, r.epoch), byte(r.n), byte(r.r))
 	index := r.mapNodeIndexes(base)
