@@ -231,7 +231,7 @@ const (
 	maxSlices            = 4096
 	defaultColdAfter     = 7 * 24 * time.Hour
 	minValidLogBuffer    = 4 << 10
-	maxMemtableBytes     = 512 << 20 // also limits the WAL buffer, which must fit into one commit group
+	maxMemtableBytes     = 512 << 20 // A whole memtable or WAL buffer must fit into one commit group.
 	maxMemtables         = 64
 	maxCacheBytes        = min(1<<40, math.MaxInt/2) // limited by the address space on 32-bit systems
 	maxBitsPerKey        = 64

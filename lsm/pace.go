@@ -13,10 +13,11 @@ import (
 // Writers are throttled before they would stall, and compactions are paced so that they do not starve callers.
 // Pressure measures the backlog of flushes and compactions, from 0 (none) to 1 (full). It is the larger of two
 // values:
-//   - Memtable pressure rises as the memtables fill from memtablePressureStart to memtablePressureFull of their
-//     total capacity.
-//   - Compaction pressure rises with the number of sorted runs and the size of the upper levels. See
-//     compaction.WritePressure.
+//
+//	memtable pressure     rises as the memtables fill from memtablePressureStart to memtablePressureFull of their
+//	                      total capacity
+//	compaction pressure   rises with the number of sorted runs per keyspace slice, and with the bytes above the
+//	                      bottom runs (see compaction.WritePressure)
 //
 // Under pressure, writers are limited to the flush rate times a factor that falls as pressure rises. The write rate
 // thus settles at what background work can sustain.
@@ -245,8 +246,8 @@ func (t *Tree) memtableFillTime(projectedFill time.Duration) time.Duration {
 	return max(time.Duration(t.pacing.lastFillTime.Load()), projectedFill)
 }
 
-// isFlushLagging reports whether the flush of m is falling behind the writers, and must therefore stop yielding the
-// CPU to them. progress is the finished fraction of the flush.
+// isFlushLagging reports whether the flush of m is falling behind the writers. A lagging flush stops yielding the
+// CPU, because busy writers would starve it. progress is the finished fraction of the flush.
 //
 // It returns false while writers are throttled, because the flush would then only take CPU time from compactions.
 func (t *Tree) isFlushLagging(m *memTable, progress float64) bool {

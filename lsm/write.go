@@ -191,8 +191,8 @@ func (t *Tree) applyDurably(e wal.Entry, w *writeWaiter) error {
 }
 
 // enqueue appends e to the WAL buffer and reports whether the caller must commit it. Under an asynchronous sync
-// policy, the commit is always left to logLoop. Otherwise the caller could get stuck on a full disk, waiting for
-// space to log other writers' records.
+// policy, the commit is always left to logLoop. A caller that did the commit itself could get stuck on a full disk,
+// waiting for space to log other writers' records.
 func (t *Tree) enqueue(e wal.Entry) (leads bool, err error) {
 	if t.o.Sync.async {
 		return false, t.queue.Append(e)

@@ -30,7 +30,7 @@ const (
 // reference, so that a lock-free reader never sees an occupied slot without its token.
 type slot struct {
 	token atomic.Uint64
-	word  atomic.Uint64 // link to the next slot in the high bits, record location in the low refBits bits
+	word  atomic.Uint64 // link to the next slot, and the record's location: next << refBits | ref
 }
 
 // A slotLink points to the next hash slot in a linked list. It is the slot's index plus 1, or 0 at the end of the

@@ -13,14 +13,14 @@ import (
 // An Index maps a token to its block. Tokens are hashes, so interpolation usually comes close. But a node owns only
 // parts of the token space and keys can be adversarial, so interpolation is used only to narrow a binary search.
 //
-// For that purpose, the table's token range is divided into equal buckets, as many as there are blocks. hint[p] is
-// the number of blocks that start before bucket p. An Index that covers only part of a table, or that lists index
-// pages instead of blocks, has no buckets.
+// For that purpose, the range of the blocks' first tokens is widened to a power of two and divided into equal
+// buckets, as many as there are blocks. hint[p] is the number of blocks that start before bucket p. An Index that
+// covers only part of a table, or that lists index pages instead of blocks, has no buckets.
 type Index struct {
 	first       []uint64 // first token of each block
 	offset      []uint64 // file offset of each block, then the end of the last block
 	hint        []uint32
-	scale       uint      // left shift that stretches the table's token range to 64 bits, for interpolation
+	scale       uint      // left shift that stretches the range of the blocks' first tokens to 64 bits, for interpolation
 	memory      []byte    // off-heap memory that backs the three slices above
 	visitedRuns base.Bits // runs of blocks that IterUnvisitedNearbyBlocks has already returned
 }
@@ -63,9 +63,8 @@ func (x *Index) buildHints() {
 	}
 }
 
-// hintBucket returns the interpolation bucket that contains token. The buckets evenly divide the tokens between the
-// start of the first block and the start of the last, in ascending order. Higher tokens are treated like the start
-// of the last block. Lower tokens are not allowed.
+// hintBucket returns the interpolation bucket that contains token. A higher token never gets a lower bucket. The
+// token must not lie before the first block. Tokens beyond the start of the last block share that block's bucket.
 func (x *Index) hintBucket(token uint64) int {
 	n := len(x.first)
 	token = min(token, x.first[n-1])
