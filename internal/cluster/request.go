@@ -102,7 +102,8 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	}
 }
 
-// prefetchKeys warms the CPU cache for the keys that the incoming requests are about to access.
+// prefetchKeys warms the CPU cache for the keys that the incoming requests are about to access. It covers only
+// the kinds of requests that can be served directly from memory.
 func (c *Cluster) prefetchKeys(calls []transport.Preview) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, call := range calls {

@@ -193,8 +193,9 @@ func (c *strongCall) leaveAndRecycleQueue() {
 // The call may leave while its write is in an unsent batch. There are two cases:
 //   - Normally the call reports that nothing was applied (rule: known-outcome). Later calls may have built on its
 //     write, so the whole batch is cancelled and they start over (TestSimDeclineRestsOnWhatIsChosen).
-//   - If the previous batch was cancelled, this batch is sent anyway, and the call reports an unknown outcome.
-//     Otherwise a busy key might never make progress (TestSimBusyKeyRecoversFromAPause).
+//   - If a batch has already been cancelled since the queue's last success, this batch is sent anyway, and the call
+//     reports an unknown outcome. Otherwise a busy key might never make progress
+//     (TestSimBusyKeyRecoversFromAPause).
 func (c *strongCall) leaveQueueLocked() (abandoned *paxosBatch) {
 	q := c.queue
 	if q == nil {

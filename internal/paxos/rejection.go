@@ -256,7 +256,16 @@ func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now fun
 }
 
 // A writeConflict is what an owner knows about an incoming write that conflicts with a Paxos promise or a newer
-// write. From these facts, chooseResponse decides whether to acknowledge or reject the write.
+// write. From these facts, chooseResponse decides whether to acknowledge or reject the write. The first matching
+// row gives the response:
+//
+//	situation                              response
+//	it is a Paxos write                    reject: SupersededUnseen or NeverVisible
+//	the owner voted for it earlier         vote again; if Paxos may have read it, reject: WasVisible
+//	it is the newest, or Paxos read it     reject: WasVisible
+//	the owner may have restarted since     reject: VisibilityUnknown
+//	there is no higher ballot              reject with the dot of the newer write
+//	otherwise                              reject: NeverVisible, or VisibilityUnknown if unsure
 type writeConflict struct {
 	isPaxosWrite     bool // the incoming write is the accept phase of a Paxos ballot
 	superseded       bool // the owner holds a newer write

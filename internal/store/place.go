@@ -301,8 +301,9 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, protocolState []byte)
 // horizon advances in that epoch.
 //
 // A GC horizon relies on every owner's promise to reject older writes, and a new owner has made no such promise.
-// InstallEpochs therefore resets a partition's horizon in two cases: the partition starts moving to this node, or a
-// node takes it over by joining an empty cluster.
+// InstallEpochs therefore resets a partition's horizon when the partition starts moving to this node, or when a
+// node takes it over by joining an empty cluster. It also resets the horizons if the epochs show that this node's
+// directory is an outdated copy.
 //
 // Invariant: every write accepted in an earlier epoch is visible to snapshots before this node answers any request
 // in the new epoch.

@@ -31,7 +31,7 @@ type Upload struct {
 
 	key    encryptionKey
 	sealer sealer
-	epoch  *topology.Epoch // the decoded Header.Topology, or nil if the upload has none
+	epoch  *topology.Epoch // the decoded Header.Topology; set only for a Placement upload
 }
 
 // A Header describes an upload. FORMAT.md says which kinds have which fields.
