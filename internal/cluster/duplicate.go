@@ -116,8 +116,8 @@ func (r *duplicateNodeError) Error() string {
 // stopServingIfDuplicate permanently takes this process out of service if it cannot become ready because it
 // duplicates a running node's ID. A duplicate that kept waiting would take over as soon as the original restarted.
 //
-// It acts only after members have rejected this process for twice the failure detection timeout. That is long
-// enough to be sure that the original is alive.
+// It acts only after members have rejected this process for twice the failure detection timeout. If the original
+// were dead, they would have noticed by then.
 func (m *membership) stopServingIfDuplicate() error {
 	r := m.recentDuplicateNodeError()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.failureDetectionTime() || m.cluster.Ready() {

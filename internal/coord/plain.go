@@ -129,8 +129,8 @@ func (c *Coordinator) sendPlainWrite(
 }
 
 // hasPromisedHigherBallot reports whether this node has promised a Paxos ballot above w's timestamp. The ballot's
-// proposer may already have read w's value, in which case a retry would apply w twice. The result is always false
-// if w does not need a majority.
+// proposer may already have read w's value, in which case a retry would apply w twice. Only writes that need a
+// majority are protected from that, so the result is false for all others.
 func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *QuorumFailure, targets []cluster.Target) bool {
 	return isMajorityWrite(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }

@@ -62,9 +62,9 @@ type SystemKeys struct {
 	// deferred holds the updates that could not be written at startup because the disk was full, or nil. The next
 	// Set writes them.
 	//
-	// The updates must reach the disk before the node accepts a write. If this node coordinates the write, its
-	// clock ensures that by calling Set before it issues its first timestamp. For writes from other nodes, see
-	// Store.CheckAcceptsWrites.
+	// The updates reach the disk before any write that this node coordinates, because its clock calls Set before it
+	// issues its first timestamp. Writes from other nodes may be stored earlier, unless Store.CheckAcceptsWrites
+	// rejects them.
 	deferred atomic.Pointer[[]SystemKeyUpdate]
 	// flushing is held while Set writes the updates that were deferred on a full disk. Without it, a concurrent Set
 	// could write them a second time, over newer values.

@@ -16,8 +16,8 @@ import (
 // maxEpochMarkers limits the number of epochs in one batch. A batch that would exceed it is treated as full.
 const maxEpochMarkers = 256
 
-// maxUploadTriggerBytes is the batch size that triggers an early upload however large the buffer is. The remaining
-// buffer space holds the records that arrive during a slow upload.
+// A batch is uploaded early when it reaches a third of the buffer or maxUploadTriggerBytes, whichever is less. The
+// remaining buffer space holds the records that arrive during a slow upload.
 const maxUploadTriggerBytes = 16 << 20
 
 // clockReadInterval is how long records share one clock reading. Reading the clock costs more than copying a

@@ -168,8 +168,8 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 	case status != replica.OK:
 		done(status)
 	case h.store.Place().Number != epoch && !h.store.Place().Movable():
-		// Reject a hint from another epoch, because the key's owners may have changed. Stored hints are redirected
-		// to new owners only once the cluster has begun its first rebalancing.
+		// Reject a hint from another epoch, because the key's owners may have changed. The cluster still uses the
+		// epoch format without rebalancing, so a stored hint would not be redirected to the new owners.
 		done(replica.NotReady)
 	case h.store.Damage.IsReplacingLostNode():
 		// Reject the hint, because it may be old enough to resurrect a deleted key. Nodes promise to reject such
