@@ -177,8 +177,10 @@ var _ Store = (*DB)(nil)
 // effect exactly once in the surviving value, so increments add up. This holds under LastWriterWins at every level
 // that needs a majority or more, and at Strong under any resolver.
 //
-// Update is not atomic in other cases, such as at local and sloppy levels, nor in a cluster below format 3
-// (see [DB.Upgrade]). It is then causal: it writes with [Replaces], and so supersedes only what it has read. It
+// Update is not atomic at levels below a majority, at local or sloppy levels, or under other resolvers unless the
+// level is Strong. Nor is it atomic in a cluster below format 3 (see [DB.Upgrade]).
+//
+// In those cases Update is causal: it writes with [Replaces], and so supersedes only what it has read. It
 // reads at Options.Read, or at its own level if that is unavailable. In the absence of failures, the key's first
 // owner orders causal Updates; at a local level, the first owner in the caller's data centre does. However, they
 // may succeed on both sides of a network split, or in two data centres. Their values become siblings, which

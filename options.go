@@ -277,8 +277,8 @@ type Options struct {
 	// GossipInterval is the time between rounds of gossip. The default is 1 s. A shorter interval detects failures
 	// sooner, and causes proportionally more traffic.
 	GossipInterval time.Duration
-	// SuspectAfter is how long a member may fail to answer before it is suspected. The default is 5 s. A value
-	// below three times GossipInterval is raised to that minimum. A suspect is declared dead after the same time
+	// SuspectAfter is how long a member may fail to answer before it is suspected. The default is 5 s. Gossip
+	// always waits at least three times GossipInterval. A suspect is declared dead after the same time
 	// again, or later in a cluster of over ten members.
 	SuspectAfter time.Duration
 

@@ -15,8 +15,8 @@ const retransmitMultiplier = 3
 
 func (g *Gossip) queueUpdate(m *member) {
 	if m == g.self {
-		// This node need not queue updates about itself. Every message header carries its incarnation, heartbeat
-		// and state.
+		// This node need not queue updates about itself. Every message header carries its incarnation and
+		// heartbeat, and implies that it is alive.
 		return
 	}
 	m.sendsLeft = retransmitMultiplier * bits.Len(uint(len(g.members)))

@@ -76,8 +76,8 @@ func (l *Lock) timeUntilDeadline() time.Duration { return l.key.ttl/3*2 - l.last
 func (l *Lock) Token() uint64 { return l.token }
 
 // Lost returns a channel that is closed when the holder can no longer rely on the lock: two thirds of the TTL after
-// the last successful renewal was sent, when a renewal finds the key changed, or at Release. If the time runs out
-// while the machine is suspended, the channel is closed within a second of waking.
+// the last successful renewal was sent, when a renewal finds the key changed, or at Release. Time during which the
+// machine is suspended counts too. If the time runs out then, the channel is closed within a second of waking.
 func (l *Lock) Lost() <-chan struct{} { return l.Context().Done() }
 
 // Context returns a context that is cancelled when Lost is closed; context.Cause returns the reason. It inherits

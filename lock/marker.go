@@ -10,14 +10,14 @@ import (
 
 // isOverflowMarker reports whether an item is a wait queue without entries.
 //
-// Waiters that do not fit in a lock's main (front) queue wait in overflow queues (segments). The main
+// Waiters that do not fit in a lock's front queue wait in overflow queues (segments). The front
 // queue is then kept even when empty, as a marker that tells new callers to line up behind the remaining waiters.
 // Versions up to 0.6.0 ignore the marker.
 func isOverflowMarker(it kvstore.Item) bool {
 	return isQueue(it) && !bytes.Contains(it.Value, newline)
 }
 
-// renewOverflowMarkerIfDue keeps the lock's main wait queue from expiring while it is empty, and recreates it if it
+// renewOverflowMarkerIfDue keeps the lock's front queue from expiring while it is empty, and recreates it if it
 // is missing. The empty queue is a marker: it tells new callers to line up behind the waiters that did not fit into
 // it earlier.
 //
@@ -41,7 +41,7 @@ func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
 	})
 }
 
-// deleteOverflowMarker deletes the lock's main wait queue if it is empty. The empty queue was kept as a marker that
+// deleteOverflowMarker deletes the lock's front queue if it is empty. The empty queue was kept as a marker that
 // more waiters were queued under other keys. Errors are ignored, because the queue expires anyway.
 func (q *queue) deleteOverflowMarker(ctx context.Context) {
 	_ = q.update(ctx, false, func(it kvstore.Item) ([]queueEntry, error) {

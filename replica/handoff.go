@@ -26,6 +26,10 @@ const (
 // Call Admit before storing a hint, and Kept afterwards. If Admit finds no space, mark the hint's partition for
 // repair instead, and call Marked. Due picks the target of the next batch. Report the batch's result with Answered,
 // or with Failed, which schedules a retry.
+//
+//	Admit ── Kept ──> pending ── Due ──> busy ── Answered ──> pending, or nothing left
+//	  │ no space                           └──── Failed ────> pending, later
+//	  └──> a mark instead
 type Handoff struct {
 	limit   int64
 	targets map[uint64]*handoffTarget

@@ -6,11 +6,14 @@ import (
 )
 
 // An epochAttempt is one attempt by this member to get the next epoch agreed. Most attempts are ordinary Paxos:
-// they need a majority of the voters, and block nothing.
+// they skip probing, need a majority of the voters, and block nothing.
 //
 // A join into a cluster without data needs every member, and goes through these phases:
 //
 //	probing --all answered, no data--> preparing --all promised--> accepting --> learned
+//	   |                                  |
+//	   +--> data: dropped                 +--> a higher ballot: dropped, retried later
+//	                                      +--> data, or too slow: an ordinary attempt takes over
 //
 // Once a member has promised such a join, it blocks (fences) reads and writes until the next epoch, so that the
 // cluster stays empty. The join fails if a member is dead or has data. Probing finds that out before any call is

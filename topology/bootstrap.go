@@ -56,6 +56,11 @@ type Survey struct {
 // The node polls the seeds until Terms.Expect of them answer, waits briefly for more nodes, and then runs both
 // phases of Paxos. It starts over if the voters change. If a member of an existing cluster answers, the node stops
 // bootstrapping and only tries to join.
+//
+//	calling the roll --Expect seeds answer--> gathering --> preparing --> accepting --> learned
+//	   ^     |                                    |             |             |
+//	   |     +--> a member answers: only joins    |             |             |
+//	   +---------------- the voters change -------+-------------+-------------+
 type bootstrapState struct {
 	rollCall
 	// clusterExists is set once this node has seen an existing cluster. It stays set, so that the node cannot form

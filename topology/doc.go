@@ -36,6 +36,13 @@
 // The fence survives a restart. If it times out, the member runs Paxos for the epoch itself. It proposes the join
 // if some member has accepted the join, and otherwise an epoch without a change.
 //
+//	           promise for a join (durable)
+//	open ---------------------------------------> fenced
+//	  ^                                             |
+//	  |  next epoch learned                         |  waited too long: decides the epoch
+//	  +---------------------------------------------+  itself, as joined if some member has
+//	                                                   accepted that, else without a change
+//
 // The fence times out after about 2 s. In a large cluster or after failed joins the timeout grows to 16 s, or to 5
 // s while a read or write is waiting.
 //

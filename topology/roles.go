@@ -79,8 +79,8 @@ func (e *Epoch) joinsAsStandby(m Member) bool {
 }
 
 // wouldLeaveTooFewOwners reports whether rebalancing onto the given nodes would shrink a data centre to fewer
-// owners than replicas (rule: successor). It returns false if no policy is set, or if a member is being removed by
-// force.
+// owners than replicas (rule: successor). It returns false if Policy.Owners is 0, or if a member is being removed
+// by force.
 func (e *Epoch) wouldLeaveTooFewOwners(targetNodes []ring.Node) bool {
 	if e.Policy.Owners == 0 || slices.ContainsFunc(e.Standings, func(s Standing) bool { return s.Expelled }) {
 		return false
