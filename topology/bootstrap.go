@@ -79,7 +79,7 @@ type bootstrapState struct {
 
 var (
 	errClusterExists = errors.New("topology: there is a cluster already; it lets a new node in when most members are up, " +
-		"and one that lost its directory when they take the old one for dead; " +
+		"and a node that lost its directory once they have declared the old node dead; " +
 		"so wait, and only if that whole cluster is permanently gone, restart this node to form a new one")
 	errVoting = errors.New("topology: enough nodes answer, and are about to form the cluster")
 )

@@ -288,7 +288,7 @@ func (m *membership) notMemberError() error {
 	if p := m.denied.Load(); p != nil {
 		if errors.Is(*p, topology.ErrNameTaken) {
 			return wording.Errorf("%w; if that directory is lost, wait: "+
-				"this node takes its place when the members take the old one for dead and most of them are up (if they never "+
+				"this node replaces the old node once the members have declared it dead and most of them are up (if they never "+
 				"will be, as with one of two, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor); "+
 				"else choose another {Options.NodeID|--node-id} and a new directory", *p)
 		}
@@ -329,7 +329,7 @@ func (m *membership) notMemberError() error {
 			outside++
 		default:
 			return wording.Errorf("%s is asked; it lets a new node in when most members are up (all, before the first write), "+
-				"and one that lost its directory when they take the old one for dead; "+
+				"and a node that lost its directory once they have declared the old node dead; "+
 				"if half of them or more are permanently gone, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor", addr)
 		}
 	}

@@ -37,7 +37,7 @@ func TestSimAdviceLostDisk(t *testing.T) {
 				require.NotContains(c.T, err.Error(), wrong)
 			}
 		}
-		require.True(c.T, anyContains(said, "if that directory is lost, wait") || anyContains(said, "take the old one for dead"), "%v", said)
+		require.True(c.T, anyContains(said, "if that directory is lost, wait") || anyContains(said, "declared the old node dead"), "%v", said)
 		require.NoError(c.T, sim.TryAwaitReady(c, 1))
 		sim.RequireTestValue(c, 1, "k", 1, kvstore.Quorum)
 	})
