@@ -81,7 +81,7 @@ func (c *clientCall) execute() wire.Reply {
 		c.timerless.Context = c.conn.ctx // Cancel reads when the client disconnects.
 	}
 	var ctx context.Context = &c.timerless
-	if !coordinatorEnforcesDeadline(c.q.Op) {
+	if c.needsTimer(now) {
 		timed, cancel := context.WithDeadline(c.timerless.Context, c.timerless.Until)
 		defer cancel()
 		ctx = timed
@@ -102,9 +102,18 @@ func (c *clientCall) execute() wire.Reply {
 	return p
 }
 
-// coordinatorEnforcesDeadline reports whether op ends at its deadline even if its context has no timer.
-func coordinatorEnforcesDeadline(op wire.Op) bool {
-	return op == wire.Get || op == wire.Write || op == wire.Mutate || op == wire.Scan
+// needsTimer reports whether the call's context needs a timer. The coordinator enforces the deadline of the other
+// calls.
+func (c *clientCall) needsTimer(now time.Time) bool {
+	switch c.q.Op {
+	case wire.Get, wire.Write:
+		return false
+	case wire.Mutate, wire.Scan:
+		// The coordinator checks deadlines periodically, so with a small margin its reply could come too late. The
+		// client would then not learn that its mutation is safe to retry, or would lose a partial page.
+		return c.timeLeft(now)/marginDivisor < maxMargin
+	}
+	return true
 }
 
 // runInSession calls work in the client's session, if the request has one, and adds the updated session to the

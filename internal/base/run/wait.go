@@ -135,7 +135,7 @@ func (s Semaphore) LockWithDeadline(ctx context.Context, deadline time.Time) err
 func (s Semaphore) Unlock() { s <- struct{}{} }
 
 // A TimerlessContext reports a deadline, but has no timer that cancels it. That is enough for a node's single-key
-// reads and writes, because the coordinator enforces their deadline.
+// reads and writes and for its scans, because the coordinator enforces their deadline.
 type TimerlessContext struct {
 	context.Context
 	Until time.Time // must not be after the deadline of Context
