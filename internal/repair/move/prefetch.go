@@ -14,6 +14,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster/fleet"
 	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
 )
 
 const (
@@ -208,7 +209,8 @@ func (f *pagePrefetcher) requestFor(pc *pendingTokenRange) pageRequest {
 
 // concurrencyAndPageSize returns how many pages may be in flight now, and their size.
 func (f *pagePrefetcher) concurrencyAndPageSize() (pages int, size uint64) {
-	size = min(f.mover.maxPageBytes(throttleCategory(f.rebuild != nil)), windowBytes/uint64(f.window.Size()))
+	job := throttleCategory(f.mover.cluster.View().Epoch, f.rebuild != nil)
+	size = min(f.mover.maxPageBytes(job), windowBytes/uint64(f.window.Size()))
 	if f.mover.cfg.BytesPerSecond > 0 && f.rebuild == nil {
 		size = min(size, uint64(f.mover.cfg.BytesPerSecond))
 	}
@@ -309,10 +311,15 @@ const (
 )
 
 // throttleCategory returns the kind of background work that streaming counts as: recovery of lost data, or
-// rebalancing.
-func throttleCategory(isRebuild bool) pace.JobKind {
+// rebalancing. A move that replaces a lost owner counts as recovery, because replicas are missing until it ends.
+func throttleCategory(e *topology.Epoch, isRebuild bool) pace.JobKind {
 	if isRebuild {
 		return pace.Heal
+	}
+	for i := range e.Members {
+		if e.Standing(i).Lost && e.Members[i].Weight > 0 {
+			return pace.Heal
+		}
 	}
 	return pace.Move
 }
@@ -339,7 +346,8 @@ func (x *partitionStreamer) pauseDurationAfterPage(pg *streamedPage, storeTime t
 	if x.mover.isMoveUrgent() {
 		return 0
 	}
-	rest := max(pg.pause, x.mover.store.Throttle.PauseDurationAfterWork(throttleCategory(x.rebuild != nil), storeTime))
+	job := throttleCategory(x.mover.cluster.View().Epoch, x.rebuild != nil)
+	rest := max(pg.pause, x.mover.store.Throttle.PauseDurationAfterWork(job, storeTime))
 	return min(rest, transferTime(int64(max(pg.bytes, smallPageBytes)), minBytesPerSecond))
 }
 

@@ -5,7 +5,31 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
 )
+
+func TestReplacingALostOwnerIsPacedAsRecovery(t *testing.T) {
+	for _, test := range []struct {
+		name string
+		node ring.Node
+		lost bool
+		want pace.JobKind
+	}{
+		{"lost owner", ring.Node{Weight: 1}, true, pace.Heal},
+		{"leaving owner", ring.Node{Weight: 1}, false, pace.Move},
+		{"lost proxy", ring.Node{}, true, pace.Move},
+	} {
+		e := &topology.Epoch{
+			Members:   []topology.Member{{Node: test.node}},
+			Standings: []topology.Standing{{Leaving: true, Lost: test.lost}},
+		}
+		require.Equal(t, test.want, throttleCategory(e, false), test.name)
+		require.Equal(t, pace.Heal, throttleCategory(e, true), test.name)
+	}
+}
 
 // TestDensityEndsPartition: however small the pages or large the records, the pieces of a partition take
 // only a few times as many pages as its records need.

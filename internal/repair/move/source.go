@@ -61,7 +61,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	}
 	began := run.Now()
 	page := outgoingPage{Pulled: replica.Pulled{Reply: m.store.ReplyHeader(replica.OK), End: q.Hi, Horizon: m.store.Horizons.ForPartition(p)}}
-	job := throttleCategory(!v.Moving(p))
+	job := throttleCategory(v.Epoch, !v.Moving(p))
 	size := m.maxPageBytes(job)
 	page.limit = int(min(q.Bytes, size))
 	page.maxScanned = int(size / bytesPerScannedRecord)
