@@ -184,7 +184,7 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	}
 	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(db.store.Dir(), userOptions))
 	if db.archiver != nil {
-		db.move.ShouldDelayEpoch = db.archiver.ShouldDelayPartitionMove
+		db.move.ShouldAwaitArchive = db.archiver.ShouldDelayPartitionMove
 	}
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
 	coordConfig := o.coordConfig()

@@ -195,7 +195,7 @@ type Report struct {
 	Records, Bytes, Rate uint64
 	// Left estimates how long the member needs to finish copying its partitions. It is 0 if there is no estimate.
 	Left time.Duration
-	// Stuck is the error of the member's last streaming request, or "".
+	// Stuck says why the member is holding up a move, such as the error of its last streaming request. It may be "".
 	Stuck string
 	// Incomplete is a bitmap of the partitions in which the member has lost data.
 	Incomplete []byte

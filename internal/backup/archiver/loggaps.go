@@ -39,6 +39,7 @@ const (
 	// archiving has failed or that does not answer.
 	maxWaitForFailingMember = 30 * time.Second
 	// maxMoveDelay limits how long a partition move waits for members to fill the gaps in their archived logs.
+	// Package move quotes this limit in its progress reports.
 	maxMoveDelay = 2 * time.Minute
 )
 

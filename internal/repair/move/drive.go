@@ -108,9 +108,11 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 		return v.Replan(s.reports)
 	case next != nil && v.Move == nil && m.cluster.RestoresAutomatically() && fleet.ShouldAbandonPartitionMove(next):
 		return nil
-	case next != nil && m.ShouldDelayEpoch != nil && m.ShouldDelayEpoch(v, next):
+	case next != nil && m.ShouldAwaitArchive != nil && m.ShouldAwaitArchive(v, next):
+		m.epochAwaitingArchive.Store(v.Number)
 		return nil
 	}
+	m.epochAwaitingArchive.Store(0)
 	return next
 }
 

@@ -33,9 +33,9 @@ type Config struct {
 
 // A Mover performs one node's part in membership changes and rebalancing.
 type Mover struct {
-	// ShouldDelayEpoch, if not nil, reports whether this node should wait before it proposes the next step of a
-	// membership change. It must be set before the Mover starts.
-	ShouldDelayEpoch func(v *cluster.View, next *topology.Epoch) bool
+	// ShouldAwaitArchive, if not nil, reports whether this node should let the archive catch up before it proposes the
+	// next step of a membership change. It must be set before the Mover starts.
+	ShouldAwaitArchive func(v *cluster.View, next *topology.Epoch) bool
 
 	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct{ BytesIn, BytesOut atomic.Uint64 }
@@ -66,6 +66,8 @@ type Mover struct {
 	streaming     pace.BacklogTimer
 	pollAllowance pace.SlowLinkBackoff
 	started       time.Time
+	// epochAwaitingArchive is the number of the epoch whose successor this node is delaying for the archive, or 0.
+	epochAwaitingArchive atomic.Uint64
 	// stopID is 0 until a graceful shutdown begins. It then holds an ID that tells this shutdown apart from the
 	// node's earlier ones.
 	stopID atomic.Uint64

@@ -72,6 +72,9 @@ func (m *Mover) encodeLocalReport(v *cluster.View, lossFilter []byte) []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.mu.stats.fillReport(&r, v, pending)
+	if m.epochAwaitingArchive.Load() == v.Number {
+		r.Stuck = cmp.Or(r.Stuck, "it lets the archive catch up first; the change continues by itself within two minutes")
+	}
 	if m.store.Engine().Refuses() || run.Since(m.mu.diskFullAt) < diskFullCooldown {
 		r.Unfit = "its volume is full, or was a moment ago, or its disk fails"
 	} else if v.Self >= 0 && !v.Standing(int(v.Self)).Votes() && v.Held.Len() == 0 {
@@ -300,8 +303,10 @@ func (s *pollResult) progress(reader wording.Reader) (p Progress) {
 	} else if !expelled && s.partitionsAtRisk(s.Ring, nil).Len() > 0 {
 		p.Waiting = "an owner has lost data that only a removed member has; " + reader.Tell(errStartOrRecover)
 	}
-	for i := 0; i < len(s.replies) && s.Move != nil; i++ {
-		p.add(&s.replies[i])
+	for i := range s.replies {
+		if s.Move != nil {
+			p.add(&s.replies[i])
+		}
 		if p.Waiting == "" && s.replies[i].Stuck != "" {
 			p.Waiting = fmt.Sprintf("%s: %s", s.Nodes[i].ID, s.replies[i].Stuck)
 		}

@@ -55,6 +55,13 @@ func (w *world) isRebalanced() bool { return probe.Store(w.db()).Place().Settled
 
 func (w *world) isMoving() bool { return probe.Store(w.db()).Place().Move != nil }
 
+func (w *world) waitReason() string {
+	status, err := w.db().Status(w.ctx)
+	w.NoError(err)
+	w.NotNil(status.Change)
+	return status.Change.Waiting
+}
+
 // Each stall is shorter than the timeout of an upload, because a move does not wait for owners whose uploads fail.
 func TestAChangeOfOwnersWhileAllBuffersAreFullNeedsNoBase(t *testing.T) {
 	for _, test := range []struct {
@@ -79,6 +86,7 @@ func TestAChangeOfOwnersWhileAllBuffersAreFullNeedsNoBase(t *testing.T) {
 			w.fillUploadBuffers(bucket)
 			time.Sleep(7 * time.Second)
 			w.True(w.isMoving())
+			w.Contains(w.waitReason(), "archive")
 		}},
 		{"urgent move", 100_000, func(w *world, bucket *stallingBucket) {
 			w.Crash(3)
@@ -121,6 +129,7 @@ func TestAGapDelaysAJoinForALimitedTime(t *testing.T) {
 		w.Restart(4)
 		time.Sleep(10 * time.Second)
 		w.False(w.isRebalanced())
+		w.Contains(w.waitReason(), "archive")
 		time.Sleep(2 * time.Minute)
 		w.True(w.isRebalanced())
 
@@ -128,4 +137,27 @@ func TestAGapDelaysAJoinForALimitedTime(t *testing.T) {
 		w.archived(2 * time.Minute)
 		w.keepsItsPromise()
 	})
+}
+
+// A crash leaves a gap in the node's log. The node must be able to close it while the move is waiting for that.
+func TestACrashDuringAJoinDelaysItOnlyBriefly(t *testing.T) {
+	for name, crashed := range map[string]int{"old owner": 2, "new owner": 3} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				w.configure = func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 100_000 }
+				w.found(0, 1, 2)
+				w.putSlowly("old", 12)
+				w.Restart(3)
+				w.await("move", 10*time.Second, w.isMoving)
+				w.put("during", 20, 10)
+				time.Sleep(2 * time.Second)
+				w.True(w.isMoving())
+				w.Crash(crashed)
+				w.Restart(crashed)
+				w.await("end of the join", 40*time.Second, w.isRebalanced)
+				w.archived(2 * time.Minute)
+				w.keepsItsPromise()
+			})
+		})
+	}
 }
