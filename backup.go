@@ -140,7 +140,7 @@ func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (Back
 		done, err = db.store.BackupIncremental(ctx, dir, keep, note)
 		return err
 	})
-	return db.reportBackup(done), err
+	return db.logAndConvertBackupResult(done), err
 }
 
 // PruneBackups deletes old incremental backups. The backup argument is a BackupInfo.Dir, and keep is the number of
@@ -160,7 +160,7 @@ func (db *DB) PruneBackups(ctx context.Context, backup string, keep int) (Backup
 		done, err = db.store.PruneBackups(ctx, backup, keep)
 		return err
 	})
-	return db.reportBackup(done), err
+	return db.logAndConvertBackupResult(done), err
 }
 
 func checkBackupsToKeep(keep int) error {
@@ -170,8 +170,8 @@ func checkBackupsToKeep(keep int) error {
 	return nil
 }
 
-// reportBackup logs a backup's warnings and converts its result to a BackupInfo.
-func (db *DB) reportBackup(result store.IncrementalBackupResult) BackupInfo {
+// logAndConvertBackupResult logs a backup's warnings and converts its result to a BackupInfo.
+func (db *DB) logAndConvertBackupResult(result store.IncrementalBackupResult) BackupInfo {
 	for _, warning := range result.Warnings {
 		db.life.Logger.Warn("kvstore: " + warning)
 	}

@@ -23,7 +23,7 @@ func init() {
 	bridge.UnwrapOptions = func(options any) bridge.Options { return bridgedOptions{options.(*Options)} }
 	bridge.StatusAdvice = func(status any) string { return status.(*Status).adviceWithoutFieldWarnings() }
 	bridge.RecordToItem = copyRecordToItem
-	bridge.MutatorField = mutatorFieldOfHandle
+	bridge.MutatorField = mutatorFieldOfCRDT
 	bridge.StatesOnlyOption = crdtStatesOnly
 	cluster.ViewOf = func(db any) *cluster.View { return bridgedDB{db.(*DB)}.View() }
 }
@@ -43,9 +43,9 @@ func copyRecordToItem(r *replica.KeyRecord, at time.Time) (item any, err error) 
 	return LastWriterWins.itemFromRecord(string(r.Key), rec, func() time.Time { return at })
 }
 
-// mutatorFieldOfHandle returns a pointer to the Mutator inside a *Counter, *Set or *Map.
-func mutatorFieldOfHandle(handle any) (mutator any) {
-	switch v := handle.(type) {
+// mutatorFieldOfCRDT returns a pointer to the Mutator inside a *Counter, *Set or *Map.
+func mutatorFieldOfCRDT(counterSetOrMap any) (mutator any) {
+	switch v := counterSetOrMap.(type) {
 	case *Counter:
 		return &v.at.mutator
 	case *Set:
@@ -60,9 +60,11 @@ type bridgedOptions struct{ o *Options }
 
 var _ bridge.Options = bridgedOptions{}
 
-func (b bridgedOptions) GiveDoubts(d *settings.Warnings) { b.o.loaderWarnings = d }
+func (b bridgedOptions) GiveDoubts(loaderWarnings *settings.Warnings) {
+	b.o.loaderWarnings = loaderWarnings
+}
 
-func (b bridgedOptions) UpToFormat(format int) { b.o.maxClusterFormat = format }
+func (b bridgedOptions) UpToFormat(maxClusterFormat int) { b.o.maxClusterFormat = maxClusterFormat }
 
 // bridgedDB exposes a DB's internals to the project's other packages. It implements bridge.DB and bridge.Node.
 type bridgedDB struct{ db *DB }

@@ -152,7 +152,7 @@ const (
 	// succeeds.
 	//
 	// A condition raises the consistency level of its call to Strong.
-	IfAbsent absentOption = 1
+	IfAbsent ifAbsentOption = 1
 
 	// KeepTTL makes a Put or Update keep the value's current expiry. A TTL in the same call applies only if the key
 	// has no value. A Put with KeepTTL reads the key first, as Update does.
@@ -200,14 +200,14 @@ func applyOptions[Option any](w *coord.Write, opts []Option) error {
 		case expiresOption:
 			w.TTL = 0
 			w.Expires = int64(o)
-		case absentOption:
+		case ifAbsentOption:
 			w.IfAbsent = true
-		case unchangedOption:
+		case ifUnchangedOption:
 			w.IfUnchanged = true
 			w.Seen = o.version.seen
 		case keepTTLOption:
 			w.KeepTTL = true
-		case clientOptions:
+		case remoteRequestOptions:
 			w.Options = *o.Options
 			w.Causal = o.Replaces
 			if w.Op == coord.OpDelete {
@@ -228,11 +228,11 @@ func applyOptions[Option any](w *coord.Write, opts []Option) error {
 	return checkStrongOptions(w)
 }
 
-// clientOptions wraps all options of a remote client's request as a single option.
-type clientOptions struct{ *coord.Options }
+// remoteRequestOptions wraps all options of a remote client's request as a single option.
+type remoteRequestOptions struct{ *coord.Options }
 
-func (clientOptions) putOption()    {}
-func (clientOptions) deleteOption() {}
+func (remoteRequestOptions) putOption()    {}
+func (remoteRequestOptions) deleteOption() {}
 
 // WithSession returns a context that provides read-your-writes and monotonic reads. Calls with the context see what
 // earlier calls with it wrote or read, at any level and on any node of the cluster. A Get at consistency level One
@@ -258,22 +258,22 @@ func (ttlIfNoneOption) changeOption()  {}
 // The marker methods below let every PutOption be passed to counters, sets and maps. That is needed for TTL, which
 // returns a PutOption. Unsupported options are rejected at run time.
 
-func (ttlOption) counterOption()       {}
-func (ttlOption) changeOption()        {}
-func (expiresOption) counterOption()   {}
-func (expiresOption) changeOption()    {}
-func (keepTTLOption) counterOption()   {}
-func (keepTTLOption) changeOption()    {}
-func (sloppyOption) counterOption()    {}
-func (sloppyOption) changeOption()     {}
-func (replacesOption) counterOption()  {}
-func (replacesOption) changeOption()   {}
-func (absentOption) counterOption()    {}
-func (absentOption) changeOption()     {}
-func (unchangedOption) counterOption() {}
-func (unchangedOption) changeOption()  {}
-func (clientOptions) counterOption()   {}
-func (clientOptions) changeOption()    {}
+func (ttlOption) counterOption()            {}
+func (ttlOption) changeOption()             {}
+func (expiresOption) counterOption()        {}
+func (expiresOption) changeOption()         {}
+func (keepTTLOption) counterOption()        {}
+func (keepTTLOption) changeOption()         {}
+func (sloppyOption) counterOption()         {}
+func (sloppyOption) changeOption()          {}
+func (replacesOption) counterOption()       {}
+func (replacesOption) changeOption()        {}
+func (ifAbsentOption) counterOption()       {}
+func (ifAbsentOption) changeOption()        {}
+func (ifUnchangedOption) counterOption()    {}
+func (ifUnchangedOption) changeOption()     {}
+func (remoteRequestOptions) counterOption() {}
+func (remoteRequestOptions) changeOption()  {}
 
 // buildMutation returns m with its target (the CRDT kind and map field) set from p, and with opts applied. It also
 // returns the consistency level that opts select.

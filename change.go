@@ -253,7 +253,7 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 	}
 	p.Replicas, p.WantedReplicas = move.CountReplicas(after)
 	p.Bytes, p.Duration = db.estimateMoves(ctx, v, p.Moves)
-	if compared, bytes := move.EstimateReplicaComparisons(next); compared > 0 {
+	if compared, bytes := move.EstimateReplicaReductionCost(next); compared > 0 {
 		p.Compared = compared
 		p.Bytes = p.Bytes + bytes
 		p.Duration = max(p.Duration, db.move.EstimateStreamingTime(bytes))
@@ -333,12 +333,12 @@ func (p Plan) String() string {
 // A RepairOption is an option for [DB.Repair]. Only this package can implement it.
 type RepairOption interface{ repairOption() }
 
-type repairWithOption string
+type repairPeerOption string
 
-func (repairWithOption) repairOption() {}
+func (repairPeerOption) repairOption() {}
 
 // RepairWith limits a repair to comparing data with the given node. Repeat the option to select several nodes.
-func RepairWith(nodeID string) RepairOption { return repairWithOption(nodeID) }
+func RepairWith(nodeID string) RepairOption { return repairPeerOption(nodeID) }
 
 // A Progress reports the progress of a Repair or a Change.
 //

@@ -47,7 +47,7 @@ func (s clientHandler) Peek(key string, level coord.Level) (wire.Item, bool) {
 	if err != nil || db.needsExpiryCheck(Consistency(level), &it, &got.Record) {
 		return wire.Item{}, false
 	}
-	watch.stop(context.Background(), key, nil)
+	watch.recordSingleKeyCall(context.Background(), key, nil)
 	return it.toWire(), true
 }
 
@@ -63,9 +63,9 @@ func (s clientHandler) Answer(ctx context.Context, q *wire.Request) wire.Reply {
 		if q.Touch {
 			err = s.db.Touch(ctx, q.Key, q.TTL)
 		} else if q.Delete {
-			err = s.db.Delete(ctx, q.Key, clientOptions{&q.Options})
+			err = s.db.Delete(ctx, q.Key, remoteRequestOptions{&q.Options})
 		} else {
-			it.Version, err = s.db.Put(ctx, q.Key, q.Value, clientOptions{&q.Options})
+			it.Version, err = s.db.Put(ctx, q.Key, q.Value, remoteRequestOptions{&q.Options})
 		}
 	case wire.Mutate:
 		change, andGet := bytes.CutPrefix(q.Value, []byte(wire.AndGet))
@@ -79,7 +79,7 @@ func (s clientHandler) Answer(ctx context.Context, q *wire.Request) wire.Reply {
 	case wire.GetMany:
 		return s.getMany(ctx, q)
 	case wire.Apply:
-		return s.apply(ctx, q)
+		return s.applyBatch(ctx, q)
 	case wire.Scan:
 		return s.scan(ctx, q)
 	default:
@@ -93,7 +93,7 @@ func (s clientHandler) Update(ctx context.Context, q *wire.Request, fn func(wire
 	it, err := s.db.Update(ctx, q.Key, func(it Item) ([]byte, error) {
 		runs++
 		return fn(it.toWire())
-	}, clientOptions{&q.Options})
+	}, remoteRequestOptions{&q.Options})
 	it.siblings = nil
 	if runs == 1 || err != nil {
 		// The client already has the value, so it is not sent back.
@@ -122,17 +122,17 @@ func (s clientHandler) getMany(ctx context.Context, q *wire.Request) wire.Reply 
 
 var batchOpSlices run.SlicePool[batchOp]
 
-func (s clientHandler) apply(ctx context.Context, q *wire.Request) wire.Reply {
+func (s clientHandler) applyBatch(ctx context.Context, q *wire.Request) wire.Reply {
 	b := Batch{ops: batchOpSlices.Get(len(q.Entries))[:0]}
 	options := make([]PutOption, len(q.Entries))
 	defer func() { batchOpSlices.Put(b.ops) }()
 	for i := range q.Entries {
 		e := &q.Entries[i]
 		if e.Delete {
-			b.Delete(e.Key, clientOptions{&e.Options})
+			b.Delete(e.Key, remoteRequestOptions{&e.Options})
 			continue
 		}
-		options[i] = clientOptions{&e.Options}
+		options[i] = remoteRequestOptions{&e.Options}
 		// Avoid b.Put, which would copy the value needlessly.
 		b.add(batchOp{op: coord.OpPut, key: e.Key, value: e.Value, put: options[i : i+1]})
 	}
@@ -165,7 +165,7 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	scan.Resume(q.Number)
 	watch := s.db.startStopwatch(callScan, level)
 	results, from, more, err := s.nextAuthorizedPage(ctx, scan, q.Caller)
-	watch.stopScan(query.Prefix, q.Number == 0, err)
+	watch.recordScanPage(query.Prefix, q.Number == 0, err)
 	var page wire.ReplyPage
 	page.Lender = scan
 	added := page.Add(results)
@@ -216,8 +216,8 @@ func (s clientHandler) nextAuthorizedPage(
 
 // setScanResult stores a scanned record, including its key, in dst if it has a value.
 func (s clientHandler) setScanResult(dst *wire.Result, r *coord.ScannedRecord, detail owner.ValueTruncation) (found bool, err error) {
-	if isSimpleValue(&r.Record) && detail == owner.Values {
-		setSimpleWireItem(&dst.Item, &r.Record)
+	if isPlainValueWithoutTTL(&r.Record) && detail == owner.Values {
+		fillWireItemFromPlainValue(&dst.Item, &r.Record)
 		dst.Item.Key = r.Key
 		return true, nil
 	}
@@ -229,14 +229,14 @@ func (s clientHandler) setScanResult(dst *wire.Result, r *coord.ScannedRecord, d
 	return it.found, err
 }
 
-// isSimpleValue reports whether r is a plain write of a value without a TTL. Such a record needs no interpretation, so
+// isPlainValueWithoutTTL reports whether r is a plain write of a value without a TTL. Such a record needs no interpretation, so
 // calls for many keys send it to a client without building an Item.
-func isSimpleValue(r *replica.Record) bool {
+func isPlainValueWithoutTTL(r *replica.Record) bool {
 	return !r.Dot.IsZero() && !r.Causal && !r.Tombstone && !r.Dot.Strong() && r.Deadline == 0
 }
 
-// setSimpleWireItem copies r into w for sending to a client. r must satisfy isSimpleValue, and w must be zero.
-func setSimpleWireItem(w *wire.Item, r *replica.Record) {
+// fillWireItemFromPlainValue copies r into w for sending to a client. r must satisfy isPlainValueWithoutTTL, and w must be zero.
+func fillWireItemFromPlainValue(w *wire.Item, r *replica.Record) {
 	w.Value = r.Value
 	w.Found = true
 	w.Version = coord.PlainVersion(r.Dot)

@@ -22,9 +22,9 @@ import (
 // see outageTracker.
 
 const (
-	// conditionCheckInterval is how often a node checks its own status for problems to log. The extra nanoseconds
+	// statusCheckInterval is how often a node checks its own status for problems to log. The extra nanoseconds
 	// keep the checks from coinciding with other timers in simulations.
-	conditionCheckInterval = 3*time.Second + 137*time.Nanosecond
+	statusCheckInterval = 3*time.Second + 137*time.Nanosecond
 	// memberPollInterval is how often the members are polled for problems. After a poll has found a problem, the
 	// shorter memberRepollInterval applies.
 	memberPollInterval   = time.Minute
@@ -49,12 +49,12 @@ func (db *DB) logConditions() {
 	// holds those of them that two polls in a row have found.
 	var polled, confirmed []condition.Condition
 	polledAt := run.Now()
-	outage := outageTracker{poll: func() []condition.Condition { return db.currentConditions(backgroundStatus) }}
-	for db.life.SleepUnlessStopped(db.conditionCheckDelay()) {
-		local := outage.addOutageConditions(db.currentConditions(localStatus), db.memberCount())
+	outage := outageTracker{poll: func() []condition.Condition { return db.currentHealthConditions(backgroundStatus) }}
+	for db.life.SleepUnlessStopped(db.nextStatusCheckDelay()) {
+		local := outage.addOutageConditions(db.currentHealthConditions(localStatus), db.memberCount())
 		age := run.Since(polledAt)
 		if (len(polled) > 0 && age >= memberRepollInterval) || (age >= memberPollInterval && db.isFirstLiveMember()) {
-			polled, confirmed = db.pollConditions(local, polled)
+			polled, confirmed = db.pollHealthConditions(local, polled)
 			polledAt = run.Now()
 		}
 		if db.move.IsStopping() || db.clients.IsDraining() {
@@ -121,13 +121,13 @@ func conditionsNamed(name string, all []condition.Condition) (named []condition.
 	return named
 }
 
-func (db *DB) conditionCheckDelay() time.Duration {
+func (db *DB) nextStatusCheckDelay() time.Duration {
 	if db.cluster.View() == nil {
 		// Check the status more often until the node has joined. A node that replaces a lost disk may rebuild its
 		// data within a second, so at the usual interval the rebuild might never be logged.
-		return conditionCheckInterval / 6
+		return statusCheckInterval / 6
 	}
-	return conditionCheckInterval
+	return statusCheckInterval
 }
 
 func (db *DB) memberCount() int {
@@ -142,10 +142,10 @@ func (db *DB) isFirstLiveMember() bool {
 	return v != nil && db.cluster.Ready() && slices.IndexFunc(v.Nodes, func(n cluster.Node) bool { return n.Up() }) == int(v.Self)
 }
 
-// pollConditions polls the members for problems, and omits those already detected locally. A problem is confirmed
+// pollHealthConditions polls the members for problems, and omits those already detected locally. A problem is confirmed
 // if the previous poll found it too, which filters out momentary problems.
-func (db *DB) pollConditions(local, previous []condition.Condition) (found, confirmed []condition.Condition) {
-	for _, c := range db.currentConditions(backgroundStatus) {
+func (db *DB) pollHealthConditions(local, previous []condition.Condition) (found, confirmed []condition.Condition) {
+	for _, c := range db.currentHealthConditions(backgroundStatus) {
 		if slices.ContainsFunc(local, c.IsSameAs) {
 			continue
 		}
@@ -157,10 +157,10 @@ func (db *DB) pollConditions(local, previous []condition.Condition) (found, conf
 	return found, confirmed
 }
 
-// currentConditions computes the cluster's status, and returns the problems and ongoing changes that it shows.
-func (db *DB) currentConditions(mode statusMode) []condition.Condition {
+// currentHealthConditions computes the cluster's status, and returns the problems and ongoing changes that it shows.
+func (db *DB) currentHealthConditions(mode statusQueryMode) []condition.Condition {
 	r := db.collectStatus(db.life.Context(), mode)
-	all := slices.Concat(r.otherSettings, db.setupConditions(), r.status.fieldConditions(), r.status.backlogConditions())
+	all := slices.Concat(r.otherSettings, db.configurationProblems(), r.status.problemsShownInFields(), r.status.backlogConditions())
 	if r.lostPartitions > 0 {
 		advice := fmt.Errorf("it fetches %d partitions from their other owners; keep those running", r.lostPartitions)
 		all = append(all,

@@ -21,7 +21,7 @@ func TestLargeClusterPollsRarelyDuringAnOutage(t *testing.T) {
 				return polled
 			}
 			for range 20 {
-				time.Sleep(conditionCheckInterval)
+				time.Sleep(statusCheckInterval)
 				require.NotEmpty(t, outage.addOutageConditions(local, members))
 			}
 			return polls

@@ -90,10 +90,10 @@ func (o *Options) validate() error {
 		owners = replica.MaxOwners
 	}
 	if _, err := coord.Level(o.Read).MinRequiredAnswers(owners); err != nil {
-		return errs.Invalidf("{Options.Read|--read}: %v", trimInvalidPrefix(err))
+		return errs.Invalidf("{Options.Read|--read}: %v", trimErrInvalidPrefix(err))
 	}
 	if _, err := coord.Level(o.Write).MinRequiredAnswers(owners); err != nil {
-		return errs.Invalidf("{Options.Write|--write}: %v", trimInvalidPrefix(err))
+		return errs.Invalidf("{Options.Write|--write}: %v", trimErrInvalidPrefix(err))
 	}
 	config := o.clusterConfig(nil)
 	return cmp.Or(o.validateOwners(), o.Archive.validate(), o.RestoreFrom.validate(), config.Validate())
@@ -137,8 +137,8 @@ func isValidName(s string) bool {
 	return utf8.ValidString(s) && strings.TrimSpace(s) == s && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// trimInvalidPrefix returns the message of err without the ErrInvalid prefix, for use inside another ErrInvalid.
-func trimInvalidPrefix(err error) string {
+// trimErrInvalidPrefix returns the message of err without the ErrInvalid prefix, for use inside another ErrInvalid.
+func trimErrInvalidPrefix(err error) string {
 	return strings.TrimPrefix(err.Error(), ErrInvalid.Error()+": ")
 }
 
@@ -191,7 +191,7 @@ func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config 
 	}
 }
 
-func (o *Options) repairEvents() repair.DataLossCallbacks {
+func (o *Options) dataLossCallbacks() repair.DataLossCallbacks {
 	return repair.DataLossCallbacks{
 		Damaged: func(e repair.DataLossEvent) { callListenerIfSet(o.Events.Damaged, DamageInfo(e)) },
 		Healed:  func(e repair.DataLossEvent) { callListenerIfSet(o.Events.Healed, DamageInfo(e)) },
@@ -295,7 +295,7 @@ func (o *Options) FromEnv() (dir string, err error) {
 	}
 	o.envWarnings = slices.Concat(settings.UnknownVariableWarnings(), settings.IgnoredVariableWarnings(), settings.DuplicateSecretWarnings(),
 		o.overriddenVariableWarnings())
-	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv(), o.archiveFromEnv())
+	err = errors.Join(o.fillBasicOptionsFromEnv(), o.fillSecretsFromEnv(), o.fillTLSFromEnv(), o.fillArchiveFromEnv())
 	switch {
 	case err != nil:
 		return "", errs.Invalidf("%w", err)
@@ -329,7 +329,7 @@ func (o *Options) overriddenVariableWarnings() (all []string) {
 	return all
 }
 
-func (o *Options) valuesFromEnv() error {
+func (o *Options) fillBasicOptionsFromEnv() error {
 	if len(o.Seeds) == 0 && settings.Getenv("SEEDS") != "" {
 		o.Seeds = settings.SplitList(settings.Getenv("SEEDS"))
 	}
@@ -342,7 +342,7 @@ func (o *Options) valuesFromEnv() error {
 	return errors.Join(failed...)
 }
 
-func (o *Options) secretsFromEnv() error {
+func (o *Options) fillSecretsFromEnv() error {
 	key := string(o.ClusterKey)
 	err := errors.Join(
 		settings.FillSecretFromEnv(&key, "CLUSTER_KEY"),
@@ -357,7 +357,7 @@ func (o *Options) secretsFromEnv() error {
 	return err
 }
 
-func (o *Options) archiveFromEnv() error {
+func (o *Options) fillArchiveFromEnv() error {
 	var key, second string
 	a := *cmp.Or(o.Archive, &Archive{})
 	r := *cmp.Or(o.RestoreFrom, &RestoreFrom{})
@@ -424,7 +424,7 @@ func openBucketURL(url, option string) (Bucket, error) {
 	return DirBucket(dir), nil
 }
 
-func (o *Options) tlsFromEnv() (err error) {
+func (o *Options) fillTLSFromEnv() (err error) {
 	log := outlet.WithPanicRecovery(cmp.Or(o.Logger, slog.New(slog.DiscardHandler)))
 	if o.loaderWarnings == nil && settings.Getenv("CLIENT_CA")+settings.Getenv("TLS_CERT") != "" {
 		o.loaderWarnings = new(settings.Warnings)

@@ -46,9 +46,9 @@ const maxRereads = 4
 // the read deletes the value through Paxos.
 const maxConfirmations = 4
 
-// expiringReads holds the results of a Get or GetMany while the owners are asked to confirm that values have
+// expiryCheckBatch holds the results of a Get or GetMany while the owners are asked to confirm that values have
 // expired. Each slice has one element per key.
-type expiringReads struct {
+type expiryCheckBatch struct {
 	level   Consistency
 	keys    []string
 	records []coord.GetResult
@@ -56,21 +56,21 @@ type expiringReads struct {
 	failed  []error
 }
 
-// confirmRecentExpiry asks a key's owners to confirm that its value has just expired, and returns the read's final
+// confirmExpiryWithOwners asks a key's owners to confirm that its value has just expired, and returns the read's final
 // result.
-func (db *DB) confirmRecentExpiry(ctx context.Context, level Consistency, it Item, got coord.GetResult) (Item, error) {
-	r := expiringReads{level, []string{it.Key}, []coord.GetResult{got}, []Item{it}, []error{nil}}
-	db.confirmRecentExpiries(ctx, &r, []int{0}, db.coord.DeadlineForWorkAfterRead(&got))
+func (db *DB) confirmExpiryWithOwners(ctx context.Context, level Consistency, it Item, got coord.GetResult) (Item, error) {
+	r := expiryCheckBatch{level, []string{it.Key}, []coord.GetResult{got}, []Item{it}, []error{nil}}
+	db.confirmExpiriesWithOwners(ctx, &r, []int{0}, db.coord.DeadlineForConfirmingExpiry(&got))
 	return r.items[0], r.failed[0]
 }
 
-// confirmRecentExpiries asks the owners to confirm that values have just expired, so that no later read returns
+// confirmExpiriesWithOwners asks the owners to confirm that values have just expired, so that no later read returns
 // them. The argument unresolved lists the indexes of the affected keys in r. If an expiry is not confirmed, the key
 // may have been written meanwhile, and is read again.
-func (db *DB) confirmRecentExpiries(ctx context.Context, r *expiringReads, unresolved []int, deadline time.Time) {
+func (db *DB) confirmExpiriesWithOwners(ctx context.Context, r *expiryCheckBatch, unresolved []int, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	for attempt := 0; attempt < maxConfirmations && db.coord.CanConfirmExpiries(); attempt++ {
+	for attempt := 0; attempt < maxConfirmations && db.coord.CanConfirmTTLsExpired(); attempt++ {
 		var expired, partlyExpired []int
 		for _, i := range unresolved {
 			if r.items[i].found {
@@ -82,7 +82,7 @@ func (db *DB) confirmRecentExpiries(ctx context.Context, r *expiringReads, unres
 		if len(expired) == 0 {
 			break
 		}
-		unconfirmed := db.coord.ConfirmExpiries(ctx, r.keys, r.records, expired, attempt)
+		unconfirmed := db.coord.ConfirmTTLsExpired(ctx, r.keys, r.records, expired, attempt)
 		unresolved = append(partlyExpired, db.rereadKeys(ctx, r, unconfirmed)...)
 	}
 	run.ForEachParallel(coord.MaxParallelKeys, unresolved, func(i int) {
@@ -91,7 +91,7 @@ func (db *DB) confirmRecentExpiries(ctx context.Context, r *expiringReads, unres
 }
 
 // rereadKeys reads the keys at the given indexes again, and returns the indexes that still need an expiry check.
-func (db *DB) rereadKeys(ctx context.Context, r *expiringReads, indexes []int) (unresolved []int) {
+func (db *DB) rereadKeys(ctx context.Context, r *expiryCheckBatch, indexes []int) (unresolved []int) {
 	for _, i := range indexes {
 		r.records[i] = coord.GetResult{}
 		r.items[i] = Item{Key: r.keys[i]}

@@ -71,7 +71,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 		return Explanation{}, err
 	}
 	defer db.life.Calls.Leave()
-	deadline, ended := db.life.Deadline(ctx)
+	deadline, ended := db.life.CallDeadline(ctx)
 	v, err := db.cluster.ServingView()
 	if err = cmp.Or(ended, err); err != nil {
 		return Explanation{}, err
@@ -99,7 +99,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 			continue
 		}
 		for n, i := range owners {
-			e.Replicas[n].addHints(v.Nodes[i].UID, v.Nodes[from].ID, t.Missed)
+			e.Replicas[n].addHintsAndMarks(v.Nodes[i].UID, v.Nodes[from].ID, t.Missed)
 			if t.Owner && int(i) == from {
 				e.Replicas[n].Promised = timestampToTime(t.Promised)
 				e.Replicas[n].Horizon = timestampToTime(t.Recorded)
@@ -140,10 +140,10 @@ func (db *DB) replicaState(node, key string, rec replica.Record, err error) Repl
 	return s
 }
 
-// addHints adds the member holderID to s.Hints if it holds a hint for this replica, and to s.Marks if it has marked
+// addHintsAndMarks adds the member holderID to s.Hints if it holds a hint for this replica, and to s.Marks if it has marked
 // the replica for repair. ownerUID identifies the replica's node, and kept lists the member's hints and marks.
-func (s *ReplicaState) addHints(ownerUID uint64, holderID string, kept []replica.Missed) {
-	for _, m := range kept {
+func (s *ReplicaState) addHintsAndMarks(ownerUID uint64, holderID string, missedWrites []replica.Missed) {
+	for _, m := range missedWrites {
 		if m.Owner == ownerUID && m.Hint {
 			s.Hints = append(s.Hints, holderID)
 		}

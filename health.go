@@ -132,7 +132,7 @@ func (db *DB) checkServingState() error {
 	lacking := db.store.Damage.IncompletePartitions()
 	if !refuses {
 		// Missed writes make the node unhealthy too, but only if it has the disk space to catch up.
-		lacking = db.repair.PartitionsBehindLocalOwners().Union(lacking)
+		lacking = db.repair.PartitionsBehindOwnDataCentre().Union(lacking)
 	}
 	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
 		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice",
@@ -344,7 +344,7 @@ func (l Limit) String() string {
 }
 
 func (db *DB) startLimitMonitor() {
-	g := limits.UsageSources{FS: db.opts.FS, Dir: db.store.Dir(), ColdDir: db.opts.ColdDir, Engine: db.store.Engine().Metrics,
+	g := limits.ResourceMeter{FS: db.opts.FS, Dir: db.store.Dir(), ColdDir: db.opts.ColdDir, Engine: db.store.Engine().Metrics,
 		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes,
 		HandoverBytes: db.opts.maxHandoverBytes()}
 	if db.opts.Seed == 0 {
@@ -378,7 +378,7 @@ const adviceSeparator = ". Also, "
 // be set.
 func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) string {
 	var all []string
-	for _, c := range db.setupConditions() {
+	for _, c := range db.configurationProblems() {
 		problems = append(problems, c.Advice)
 	}
 	for _, fault := range problems {
@@ -386,11 +386,11 @@ func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) str
 			all = append(all, formatAdvice(ctx, fault))
 		}
 	}
-	return strings.Join(slices.Concat(all, db.opts.ignoredVariableWarnings(), db.opts.loaderWarnings.All(), s.fieldWarnings()), adviceSeparator)
+	return strings.Join(slices.Concat(all, db.opts.ignoredVariableWarnings(), db.opts.loaderWarnings.All(), s.warningsShownInFields()), adviceSeparator)
 }
 
-// setupConditions returns the problems with this node's configuration and environment.
-func (db *DB) setupConditions() (all []condition.Condition) {
+// configurationProblems returns the problems with this node's configuration and environment.
+func (db *DB) configurationProblems() (all []condition.Condition) {
 	if err := db.checkDataCentreHasOwners(db.cluster.View()); err != nil {
 		all = append(all, condition.NewWarning("membership", "this data centre has no owners", "this data centre has owners", err).
 			WithGracePeriod(condition.RestartGrace))
@@ -424,18 +424,18 @@ func formatAdvice(ctx context.Context, err error) string {
 	return strings.TrimPrefix(wording.For(ctx).Tell(err), "kvstore: ")
 }
 
-// fieldWarnings returns the warnings in Status.Advice that restate other fields of s, such as Limits and Links. It
+// warningsShownInFields returns the warnings in Status.Advice that restate other fields of s, such as Limits and Links. It
 // does not warn when table indexes outgrow their memory: that is normal on large nodes, and only costs extra reads.
-func (s Status) fieldWarnings() (all []string) {
+func (s Status) warningsShownInFields() (all []string) {
 	s.Limits = slices.DeleteFunc(slices.Clone(s.Limits), func(l Limit) bool { return l.Resource == "indexes" })
-	for _, c := range s.fieldConditions() {
+	for _, c := range s.problemsShownInFields() {
 		all = append(all, c.Advice.Error())
 	}
 	return all
 }
 
-// fieldConditions returns the problems with grants, network links, disks, limits and the archive.
-func (s Status) fieldConditions() []condition.Condition {
+// problemsShownInFields returns the problems with grants, network links, disks, limits and the archive.
+func (s Status) problemsShownInFields() []condition.Condition {
 	all := s.warnings()
 	for _, l := range s.Limits {
 		all = append(all, condition.NewWarning("limit", "this node nears a limit: "+l.Resource,
@@ -456,7 +456,7 @@ func (s Status) fieldConditions() []condition.Condition {
 // adviceWithoutFieldWarnings returns s.Advice without the warnings that restate other fields of s. It is for
 // callers that display those fields themselves.
 func (s Status) adviceWithoutFieldWarnings() string {
-	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.fieldWarnings(), adviceSeparator)), adviceSeparator)
+	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.warningsShownInFields(), adviceSeparator)), adviceSeparator)
 }
 
 func (s Status) formatNearLimit(l Limit) string {

@@ -79,7 +79,7 @@ func CallOf[Option any](opts []Option) (Call, error) {
 			c.WatchCursor = o
 		case heartbeatOption:
 			c.Heartbeat = true
-		case repairWithOption:
+		case repairPeerOption:
 			c.RepairWith = append(c.RepairWith, string(o))
 		}
 	}

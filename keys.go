@@ -54,15 +54,15 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 	got, err := db.coord.Get(ctx, key, coord.Level(level), watch.startAt)
 	if err != nil {
 		err = db.toPublicError(err)
-		watch.stop(ctx, key, err)
+		watch.recordSingleKeyCall(ctx, key, err)
 		return Item{Key: key}, err
 	}
 	it, err := db.itemFromReadAtLevel(level, key, got.Record, db.cluster.NowForExpiry)
 	if err == nil && db.needsExpiryCheck(level, &it, &got.Record) {
 		watch.start()
-		it, err = db.confirmRecentExpiry(ctx, level, it, got)
+		it, err = db.confirmExpiryWithOwners(ctx, level, it, got)
 	}
-	watch.stop(ctx, key, err)
+	watch.recordSingleKeyCall(ctx, key, err)
 	if err == nil && !it.found {
 		err = ErrNotFound
 	}
@@ -122,7 +122,7 @@ func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version
 	if e, ok := err.(*ConflictError); ok {
 		e.Refused = w.IsConditional()
 	}
-	watch.stop(ctx, w.Key, err)
+	watch.recordSingleKeyCall(ctx, w.Key, err)
 	return Version{version}, err
 }
 
@@ -238,7 +238,7 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	if !aborted {
 		err = db.toPublicError(err)
 	}
-	watch.stop(ctx, key, err)
+	watch.recordSingleKeyCall(ctx, key, err)
 	switch {
 	case aborted:
 		return shown, err
@@ -270,15 +270,15 @@ func (db *DB) runUpdateFunc(w coord.Write, it Item, fn func(Item) ([]byte, error
 	return w, db.prepareWrite(&w, db.opts.Write)
 }
 
-type absentOption uint8
+type ifAbsentOption uint8
 
-func (absentOption) putOption()    {}
-func (absentOption) deleteOption() {}
+func (ifAbsentOption) putOption()    {}
+func (ifAbsentOption) deleteOption() {}
 
-type unchangedOption struct{ version Version }
+type ifUnchangedOption struct{ version Version }
 
-func (unchangedOption) putOption()    {}
-func (unchangedOption) deleteOption() {}
+func (ifUnchangedOption) putOption()    {}
+func (ifUnchangedOption) deleteOption() {}
 
 // IfUnchanged makes a Put or Delete take effect only if the key has not been written since version v, which comes
 // from an Item or an earlier Put. Otherwise the call writes nothing and returns a [ConflictError] with the current
@@ -287,7 +287,7 @@ func (unchangedOption) deleteOption() {}
 // Expiry counts as a change. The zero Version matches a key that was never written or whose tombstone has been
 // purged; to create a key, use [IfAbsent]. A call with an unknown outcome is safe to retry, because it cannot take
 // effect twice.
-func IfUnchanged(v Version) WriteOption { return unchangedOption{v} }
+func IfUnchanged(v Version) WriteOption { return ifUnchangedOption{v} }
 
 type keepTTLOption uint8
 

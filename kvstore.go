@@ -70,9 +70,9 @@ type DB struct {
 
 	hotKeys *activity.HotKeys
 	slowLog activity.SlowLog
-	// sharesCalls is set once a Redis server has executed commands as a batch. Until then, calls can skip searching
-	// their context for a sharedCall.
-	sharesCalls atomic.Bool
+	// hasRunRedisBatch is set once a Redis server has executed commands as a batch. Until then, calls can skip searching
+	// their context for a redisBatchContext.
+	hasRunRedisBatch atomic.Bool
 }
 
 // Open opens the node whose data is in dir, creating it if necessary. If dir is "", the node keeps everything in
@@ -186,7 +186,7 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	if db.archiver != nil {
 		db.move.ShouldAwaitArchive = db.archiver.ShouldDelayPartitionMove
 	}
-	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
+	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.dataLossCallbacks())
 	coordConfig := o.coordConfig()
 	coordConfig.OnForwardedCall = db.logForwardedCallIfSlow
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, coordConfig)
@@ -365,10 +365,10 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	_ = db.life.RunUntilStop(ctx, func(ctx context.Context) error {
 		var v *cluster.View
 		v, unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
-		if unsafe == nil && db.holdsEphemeralData(v) {
+		if unsafe == nil && db.holdsDataOnEphemeralDisk(v) {
 			unsafe = wording.Errorf("it has not handed its data over, which needs other members, all with the same {Options.Owners and Persistent|--owners and --persistent}")
 		}
-		fullStop = db.holdsEphemeralData(v) && allOwnersAreStopping(v)
+		fullStop = db.holdsDataOnEphemeralDisk(v) && allOwnersAreStopping(v)
 		return nil
 	})
 	closed := db.drainAndClose(time.Second, func() { db.lastUploadErr = db.closeArchive(grace, lastUploadTimeout/10) })
@@ -394,8 +394,8 @@ func allOwnersAreStopping(v *cluster.View) bool {
 	return true
 }
 
-// holdsEphemeralData reports whether this node stores cluster data on a disk that is lost when the instance stops.
-func (db *DB) holdsEphemeralData(v *cluster.View) bool {
+// holdsDataOnEphemeralDisk reports whether this node stores cluster data on a disk that is lost when the instance stops.
+func (db *DB) holdsDataOnEphemeralDisk(v *cluster.View) bool {
 	return db.opts.Owners > 0 && !db.opts.Persistent && len(db.opts.Seeds) > 0 && v != nil && v.Self >= 0 && v.HoldsData(int(v.Self))
 }
 

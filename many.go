@@ -38,7 +38,7 @@ var (
 // getMany implements GetMany. forClient is nil for a local caller.
 //
 // A call from a remote client avoids building Items where it can. forClient then has one element per key, and
-// receives the simple values (see isSimpleValue). Only the other keys have their Items set in the returned slice.
+// receives the simple values (see isPlainValueWithoutTTL). Only the other keys have their Items set in the returned slice.
 // That slice comes from the itemSlices pool, and is nil if all values were simple.
 func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, forClient []wire.Result) ([]Item, error) {
 	if len(keys) > MaxBatch {
@@ -71,8 +71,8 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, for
 	db.coord.GetMany(ctx, keys, coord.Level(level), packing, got, failed)
 	var expired []int
 	for i, key := range keys {
-		if forClient != nil && failed[i] == nil && isSimpleValue(&got[i].Record) {
-			setSimpleWireItem(&forClient[i].Item, &got[i].Record)
+		if forClient != nil && failed[i] == nil && isPlainValueWithoutTTL(&got[i].Record) {
+			fillWireItemFromPlainValue(&forClient[i].Item, &got[i].Record)
 			continue
 		}
 		if items == nil {
@@ -87,10 +87,10 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, for
 		}
 	}
 	if len(expired) > 0 {
-		db.confirmRecentExpiries(ctx, &expiringReads{level, keys, got, items, failed}, expired, began.Add(db.life.MaxRequest))
+		db.confirmExpiriesWithOwners(ctx, &expiryCheckBatch{level, keys, got, items, failed}, expired, began.Add(db.life.MaxRequest))
 	}
 	err := db.batchError(keys, failed, true)
-	watch.stopBatch(ctx, keys, failed)
+	watch.recordBatchCall(ctx, keys, failed)
 	return items, err
 }
 
@@ -185,6 +185,6 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 	}
 	db.coord.PutMany(ctx, writes, failed)
 	err = db.batchError(keys, failed, false)
-	watch.stopBatch(ctx, keys, failed)
+	watch.recordBatchCall(ctx, keys, failed)
 	return err
 }

@@ -130,7 +130,7 @@ func (db *DB) mutate(ctx context.Context, w *coord.Write, level Consistency) (wr
 	w.Level = coord.Level(level)
 	written, err = db.coord.Mutate(ctx, w)
 	err = db.toPublicError(err)
-	watch.stop(ctx, w.Key, err)
+	watch.recordSingleKeyCall(ctx, w.Key, err)
 	return written, err
 }
 
@@ -232,7 +232,7 @@ func (c Counter) countFromState(s crdt.State, err error) (int64, error) {
 	}
 	n, err := s.Count()
 	if err != nil {
-		return 0, errs.FromCRDT(c.at.key, err)
+		return 0, errs.FromCRDTError(c.at.key, err)
 	}
 	return n, nil
 }
@@ -288,7 +288,7 @@ func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) 
 // A remote client normally receives only the answer. It fetches the whole set if the set has siblings or is a field
 // of a map, or if the client is wrapped by [MergeableBy] or recorded by kvtest.
 func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (bool, error) {
-	it, membership, err := s.searchOrGet(ctx, element, opts)
+	it, membership, err := s.searchRemotelyOrFetch(ctx, element, opts)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, err
 	}
@@ -304,15 +304,15 @@ func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (b
 	return state.Contains(element), err
 }
 
-// A setSearcher is a Mutator that can have a remote node search a set. Package client implements it.
-type setSearcher interface {
+// A remoteSetSearcher is a Mutator that can have a remote node search a set. Package client implements it.
+type remoteSetSearcher interface {
 	SearchSet(ctx context.Context, key, element string, opts []GetOption) (Item, wire.SetContainsResult, error)
 }
 
-// searchOrGet asks a remote node whether the set contains element, if the set's backend supports that. Otherwise it
+// searchRemotelyOrFetch asks a remote node whether the set contains element, if the set's backend supports that. Otherwise it
 // returns the key's item and wire.NotSearched, and the caller must search the item.
-func (s Set) searchOrGet(ctx context.Context, element string, opts []GetOption) (Item, wire.SetContainsResult, error) {
-	if remote, ok := s.at.mutator.(setSearcher); ok && len(element) <= crdt.MaxNameBytes {
+func (s Set) searchRemotelyOrFetch(ctx context.Context, element string, opts []GetOption) (Item, wire.SetContainsResult, error) {
+	if remote, ok := s.at.mutator.(remoteSetSearcher); ok && len(element) <= crdt.MaxNameBytes {
 		return remote.SearchSet(ctx, s.at.key, element, opts)
 	}
 	it, err := s.at.mutator.Get(ctx, s.at.key, opts...)
@@ -447,7 +447,7 @@ func (p crdtLocation) stateFromItem(it Item) (crdt.State, error) {
 		err = fmt.Errorf("%w: a %v, not a %v", crdt.ErrKind, s.Kind(), p.kind)
 	}
 	if err != nil {
-		return crdt.State{}, errs.FromCRDT(p.key, err)
+		return crdt.State{}, errs.FromCRDTError(p.key, err)
 	}
 	if p.field != (crdt.Field{}) {
 		s, _ = s.Field(p.field)
@@ -512,7 +512,7 @@ func readFieldsOfKind[T any](
 		}
 		field, _ := state.Field(f)
 		if all[f.Name], err = content(field); err != nil {
-			return nil, errs.FromCRDT(m.at.key, err)
+			return nil, errs.FromCRDTError(m.at.key, err)
 		}
 	}
 	return all, nil

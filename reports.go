@@ -49,15 +49,15 @@ func (db *DB) runUsageQuery(ctx context.Context, q usage.Query) (part usage.Quer
 
 // prefixesReadableByCaller returns the key prefixes that the caller in ctx may see in a report. If ctx has no remote caller, the
 // request comes from the embedding program, which may see all keys.
-func prefixesReadableByCaller(ctx context.Context) activity.ReadablePrefixes {
-	if caller := access.ReportCallerFromContext(ctx); caller != nil {
-		return activity.NewReadablePrefixes(caller.Readable()...)
+func prefixesReadableByCaller(ctx context.Context) activity.AllowedKeyPrefixes {
+	if caller := access.DiagnosticsViewerFromContext(ctx); caller != nil {
+		return activity.NewAllowedKeyPrefixes(caller.Readable()...)
 	}
-	return activity.NewReadablePrefixes("")
+	return activity.NewAllowedKeyPrefixes("")
 }
 
 func (s clientHandler) answerReportRequest(ctx context.Context, q *wire.Request) wire.Reply {
-	ctx = access.ContextWithReportCaller(ctx, q.Caller)
+	ctx = access.ContextWithDiagnosticsViewer(ctx, q.Caller)
 	switch q.Op {
 	case wire.HotKeys:
 		return jsonReply(s.db.HotKeys(ctx))

@@ -68,8 +68,8 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 		scan := db.coord.NewScan(coord.Level(level), query)
 		for first := true; ; first = false {
 			watch := db.startStopwatch(callScan, level)
-			items, more, err := fetchScanPage(ctx, db, scan, itemSlices.Get, db.setScannedItem)
-			watch.stopScan(query.Prefix, first, err)
+			items, more, err := fetchScanPage(ctx, db, scan, itemSlices.Get, db.convertScannedRecordInto)
+			watch.recordScanPage(query.Prefix, first, err)
 			for i := range items {
 				if !yield(items[i], nil) {
 					return
@@ -112,8 +112,8 @@ func fetchScanPage[T any](
 	return page[:count], more, db.toPublicError(err)
 }
 
-// setScannedItem stores a scanned record in dst if it has a value.
-func (db *DB) setScannedItem(dst *Item, r *coord.ScannedRecord, detail owner.ValueTruncation) (found bool, err error) {
+// convertScannedRecordInto stores a scanned record in dst if it has a value.
+func (db *DB) convertScannedRecordInto(dst *Item, r *coord.ScannedRecord, detail owner.ValueTruncation) (found bool, err error) {
 	it, err := db.scannedItem(r, detail)
 	if it.found {
 		*dst = it
@@ -168,8 +168,8 @@ func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.S
 		for first := true; ; first = false {
 			before, _ := scan.Position()
 			watch := db.startStopwatch(callScan, call.Level)
-			items, more, err := fetchScanPage(ctx, db, scan, newItems, db.setScannedItem)
-			watch.stopScan(query.Prefix, first, err)
+			items, more, err := fetchScanPage(ctx, db, scan, newItems, db.convertScannedRecordInto)
+			watch.recordScanPage(query.Prefix, first, err)
 			after, next := scan.Position()
 			if !yield(Page{Items: items, Next: next, Full: after != before, Last: !more}, err) || !more {
 				return

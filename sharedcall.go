@@ -11,10 +11,10 @@ import (
 	"example.com/kvstore/report"
 )
 
-// A sharedCall is the context in which a batch of Redis commands runs. One store call may serve many of the
+// A redisBatchContext is the context in which a batch of Redis commands runs. One store call may serve many of the
 // commands, so the context makes the node's metrics count commands instead of store calls. It implements
 // bridge.SharedCall.
-type sharedCall struct {
+type redisBatchContext struct {
 	context.Context
 	// watch times the whole batch of Redis commands. It also holds the labels for the metrics: the kind and
 	// consistency level of the batch's last write, or of the last read if nothing was written.
@@ -29,24 +29,24 @@ type sharedCall struct {
 	ended bool
 }
 
-type sharedCallKey struct{}
+type redisBatchKey struct{}
 
 func (b bridgedDB) ShareCall(ctx context.Context) bridge.SharedCall {
-	if !b.db.sharesCalls.Load() {
-		b.db.sharesCalls.Store(true)
+	if !b.db.hasRunRedisBatch.Load() {
+		b.db.hasRunRedisBatch.Store(true)
 	}
-	return &sharedCall{Context: ctx, watch: b.db.startStopwatch(callGet, Default)}
+	return &redisBatchContext{Context: ctx, watch: b.db.startStopwatch(callGet, Default)}
 }
 
-func (db *DB) sharedCallOf(ctx context.Context) (c *sharedCall) {
-	if db.sharesCalls.Load() {
-		c, _ = ctx.Value(sharedCallKey{}).(*sharedCall)
+func (db *DB) redisBatchOf(ctx context.Context) (c *redisBatchContext) {
+	if db.hasRunRedisBatch.Load() {
+		c, _ = ctx.Value(redisBatchKey{}).(*redisBatchContext)
 	}
 	return c
 }
 
-func (c *sharedCall) Value(key any) any {
-	if key == (sharedCallKey{}) {
+func (c *redisBatchContext) Value(key any) any {
+	if key == (redisBatchKey{}) {
 		return c
 	}
 	return c.Context.Value(key)
@@ -54,7 +54,7 @@ func (c *sharedCall) Value(key any) any {
 
 // recordStoreCall records one store call that was made for a batch of Redis commands. results holds an error or nil for
 // each key of that call.
-func (c *sharedCall) recordStoreCall(s *stopwatch, results []error) {
+func (c *redisBatchContext) recordStoreCall(s *stopwatch, results []error) {
 	if len(results) == 1 && errors.Is(results[0], bridge.ErrNoBallot) {
 		// Ignore an update that was refused because it cannot use Paxos. The node's metrics have not counted it,
 		// and the Redis server will run the command again without Paxos.
@@ -77,7 +77,7 @@ func (c *sharedCall) recordStoreCall(s *stopwatch, results []error) {
 	}
 }
 
-func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duration, err error) {
+func (c *redisBatchContext) RecordCommand(key string, isWrite bool, queued time.Duration, err error) {
 	if !c.ended {
 		c.ended = true
 		c.took = c.watch.elapsed()
@@ -98,19 +98,19 @@ func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duratio
 		s.call = callUpdate
 		s.level = Default
 	}
-	c.addToCounters(s.call, err)
+	c.countCommandInMetrics(s.call, err)
 	s.db.hotKeys.RecordAccess(key, isWrite)
 	took := c.took + queued
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
-		c.keepOnlyDelayedKeys()
-		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.ReportNameForKey(key)}, append([]string{key}, c.keys...), err)
+		c.keepOnlyKeysThatWaited()
+		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(key)}, append([]string{key}, c.keys...), err)
 	}
 }
 
-// keepOnlyDelayedKeys reduces c.keys to a few keys on which this node had to wait during the batch. The slow-call
+// keepOnlyKeysThatWaited reduces c.keys to a few keys on which this node had to wait during the batch. The slow-call
 // log looks these keys up to explain each slow command, and looking up all keys would be expensive.
-func (c *sharedCall) keepOnlyDelayedKeys() {
+func (c *redisBatchContext) keepOnlyKeysThatWaited() {
 	const maxKept = 4
 	db := c.watch.db
 	var kept []string
@@ -122,7 +122,7 @@ func (c *sharedCall) keepOnlyDelayedKeys() {
 	c.keys = kept
 }
 
-func (c *sharedCall) addToCounters(call callKind, err error) {
+func (c *redisBatchContext) countCommandInMetrics(call callKind, err error) {
 	counts := &c.watch.db.coord.Counts
 	counted := &c.writes
 	calls := &counts.Updates

@@ -178,13 +178,13 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	return r.status, nil
 }
 
-// A statusMode says how collectStatus learns about the other members.
-type statusMode int
+// A statusQueryMode says how collectStatus learns about the other members.
+type statusQueryMode int
 
 const (
 	// With requestedStatus, a caller is waiting for the status, so all queries to the other members run
 	// concurrently.
-	requestedStatus statusMode = iota
+	requestedStatus statusQueryMode = iota
 	// backgroundStatus sends one query after the other, which keeps simulations deterministic.
 	backgroundStatus
 	// With localStatus, no other member is queried. The status contains only what this node already knows.
@@ -204,7 +204,7 @@ type statusReport struct {
 	lostPartitions int
 }
 
-func (db *DB) collectStatus(ctx context.Context, mode statusMode) *statusReport {
+func (db *DB) collectStatus(ctx context.Context, mode statusQueryMode) *statusReport {
 	r := new(statusReport)
 	s := &r.status
 	*s = Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.CanServeDefaultConsistency(), KeepsSiblings: db.KeepsSiblings()}
@@ -234,7 +234,7 @@ func (db *DB) collectStatus(ctx context.Context, mode statusMode) *statusReport 
 	now := run.Now()
 	var members []inspect.MemberStatus
 	if mode == localStatus {
-		members = db.inferClusterStatus(r)
+		members = db.inferClusterStatusLocally(r)
 	} else {
 		members = db.pollClusterStatus(ctx, r, mode)
 	}
@@ -275,13 +275,13 @@ func (db *DB) collectStatus(ctx context.Context, mode statusMode) *statusReport 
 		archiveIsKnown := s.Archive.Enabled && db.cluster.Ready() && ownerAnswers
 		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
 		advice := db.move.OperatorAdvice(ctx, v, seen, archiveInDoubt, mode != localStatus)
-		r.trouble = cmp.Or(move.AddHandoverAdvice(v, advice), r.trouble)
+		r.trouble = cmp.Or(move.AddOwnersOptionAdvice(v, advice), r.trouble)
 	}
 	return r
 }
 
 // pollClusterStatus fills in the parts of r that come from the other members, and returns the members' statuses.
-func (db *DB) pollClusterStatus(ctx context.Context, r *statusReport, mode statusMode) (members []inspect.MemberStatus) {
+func (db *DB) pollClusterStatus(ctx context.Context, r *statusReport, mode statusQueryMode) (members []inspect.MemberStatus) {
 	s := &r.status
 	v := r.view
 	var asking sync.WaitGroup
@@ -306,8 +306,8 @@ func (db *DB) pollClusterStatus(ctx context.Context, r *statusReport, mode statu
 	return members
 }
 
-// inferClusterStatus is like pollClusterStatus, but uses only what this node already knows.
-func (db *DB) inferClusterStatus(r *statusReport) (members []inspect.MemberStatus) {
+// inferClusterStatusLocally is like pollClusterStatus, but uses only what this node already knows.
+func (db *DB) inferClusterStatusLocally(r *statusReport) (members []inspect.MemberStatus) {
 	s := &r.status
 	if !r.view.Settled() {
 		s.Change = new(Progress)

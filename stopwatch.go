@@ -61,9 +61,9 @@ func (s *stopwatch) elapsed() time.Duration {
 	return run.Since(s.began)
 }
 
-// stop records the latency and result of a single-key call. err is the error that the caller receives.
-func (s *stopwatch) stop(ctx context.Context, key string, err error) {
-	if shared := s.db.sharedCallOf(ctx); shared != nil {
+// recordSingleKeyCall records the latency and result of a single-key call. err is the error that the caller receives.
+func (s *stopwatch) recordSingleKeyCall(ctx context.Context, key string, err error) {
+	if shared := s.db.redisBatchOf(ctx); shared != nil {
 		shared.recordStoreCall(s, []error{err})
 		return
 	}
@@ -74,14 +74,14 @@ func (s *stopwatch) stop(ctx context.Context, key string, err error) {
 	took := run.Since(s.began)
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
-		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.ReportNameForKey(key)}, []string{key}, err)
+		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(key)}, []string{key}, err)
 	}
 }
 
-// stopBatch records the latency and results of a multi-key call. failed[i] is the error that the caller receives
+// recordBatchCall records the latency and results of a multi-key call. failed[i] is the error that the caller receives
 // for keys[i], or nil.
-func (s *stopwatch) stopBatch(ctx context.Context, keys []string, failed []error) {
-	if shared := s.db.sharedCallOf(ctx); shared != nil {
+func (s *stopwatch) recordBatchCall(ctx context.Context, keys []string, failed []error) {
+	if shared := s.db.redisBatchOf(ctx); shared != nil {
 		shared.keys = keys
 		shared.recordStoreCall(s, failed)
 		return
@@ -100,12 +100,12 @@ func (s *stopwatch) stopBatch(ctx context.Context, keys []string, failed []error
 	}
 	shown := max(slices.IndexFunc(failed, func(err error) bool { return failureKind(err) != nil }), 0)
 	if isSlowOrFailed(took, failed[shown]) {
-		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.ReportNameForKey(keys[shown]), Keys: len(keys)}, keys, failed[shown])
+		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(keys[shown]), Keys: len(keys)}, keys, failed[shown])
 	}
 }
 
-// stopScan records one page of a scan for prefix.
-func (s *stopwatch) stopScan(prefix string, isFirstPage bool, err error) {
+// recordScanPage records one page of a scan for prefix.
+func (s *stopwatch) recordScanPage(prefix string, isFirstPage bool, err error) {
 	var name report.Name
 	if g, ok := group.ParsePrefix(prefix); ok {
 		name = report.Name{Kind: report.Group, Group: report.Text(g)}
@@ -136,7 +136,7 @@ func (db *DB) logForwardedCallIfSlow(w *coord.Write, began time.Time, err error)
 	case w.Op == coord.OpDelete:
 		s.call = callDelete
 	}
-	s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.ReportNameForKey(w.Key)}, []string{w.Key}, db.toPublicError(err))
+	s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(w.Key)}, []string{w.Key}, db.toPublicError(err))
 }
 
 func isSlowOrFailed(took time.Duration, err error) bool {

@@ -30,7 +30,7 @@ type keyListPage struct {
 }
 
 func (h *handler) serveKeyList(w http.ResponseWriter, r *http.Request) {
-	l, err := withReadSlot(h, r, h.readKeyList)
+	l, err := readWithConcurrencyLimit(h, r, h.readKeyList)
 	writeJSON(w, l, err)
 }
 

@@ -93,8 +93,8 @@ func newItemPreview(it kvstore.Item, limit int) itemPreview {
 // maxConcurrentReads limits the number of requests that read values at the same time.
 const maxConcurrentReads = 4
 
-// withReadSlot waits for one of the maxConcurrentReads semaphore slots, and calls read while holding it.
-func withReadSlot[Answer any](h *handler, r *http.Request, read func(*http.Request) (Answer, error)) (none Answer, _ error) {
+// readWithConcurrencyLimit waits for one of the maxConcurrentReads semaphore slots, and calls read while holding it.
+func readWithConcurrencyLimit[Answer any](h *handler, r *http.Request, read func(*http.Request) (Answer, error)) (none Answer, _ error) {
 	select {
 	case h.readSlots <- struct{}{}:
 		defer func() { <-h.readSlots }()
@@ -105,7 +105,7 @@ func withReadSlot[Answer any](h *handler, r *http.Request, read func(*http.Reque
 }
 
 func (h *handler) serveKeyDetails(w http.ResponseWriter, r *http.Request) {
-	j, err := withReadSlot(h, r, h.readKeyDetails)
+	j, err := readWithConcurrencyLimit(h, r, h.readKeyDetails)
 	writeJSON(w, j, err)
 }
 
@@ -131,7 +131,7 @@ func (h *handler) readKeyDetails(r *http.Request) (j keyDetails, err error) {
 			Item:        newItemPreview(s.Item, maxDetailValueBytes),
 			Hints:       s.Hints,
 			Marks:       s.Marks,
-			BehindSince: oldestMissedWriteMillis(s, e.Replicas),
+			BehindSince: oldestMissedWriteUnixMilli(s, e.Replicas),
 		}
 		if s.Err != nil {
 			c.Error = trimPackagePrefix(s.Err.Error())
@@ -148,9 +148,9 @@ func (h *handler) readKeyDetails(r *http.Request) (j keyDetails, err error) {
 // ownerTimeout limits how long the console waits for a key's replicas when it shows the key's details.
 const ownerTimeout = 1500 * time.Millisecond
 
-// oldestMissedWriteMillis returns the Unix time in milliseconds of the oldest write that another replica holds and
+// oldestMissedWriteUnixMilli returns the Unix time in milliseconds of the oldest write that another replica holds and
 // s has not seen. It returns 0 if s is up to date or did not answer.
-func oldestMissedWriteMillis(s kvstore.ReplicaState, all []kvstore.ReplicaState) (since int64) {
+func oldestMissedWriteUnixMilli(s kvstore.ReplicaState, all []kvstore.ReplicaState) (since int64) {
 	if s.Err != nil {
 		return 0
 	}

@@ -41,7 +41,7 @@ func (s *scaler) callProvisioner(ctx context.Context) error {
 	if s.intent.Tries >= maxTries {
 		return s.abandonStep(ctx, onFailure, why)
 	}
-	claimed, ok, err := s.claimStep(ctx)
+	claimed, ok, err := s.claimScalingStep(ctx)
 	if !ok {
 		return err
 	}
@@ -52,14 +52,14 @@ func (s *scaler) callProvisioner(ctx context.Context) error {
 	} else if err != nil {
 		s.Logger.Warn("autoscale: the provisioner failed",
 			"step", claimed.Step, "order", claimed.ID, "node", claimed.NodeID, "try", claimed.Tries, "error", err)
-		return s.releaseClaim(ctx, claimed, unclaimed)
+		return s.releaseScalingStep(ctx, claimed, unclaimed)
 	}
 	// Cancelling a scale-up stops the new node, but that node may have just asked to join. If it has become a
 	// member, repeat the cancel step to remove it.
 	if claimed.Step == stepCancel && run.Pause(ctx, s.Interval) == nil && s.db.Ring().Index(claimed.NodeID) >= 0 {
-		return s.releaseClaim(ctx, claimed, unclaimed)
+		return s.releaseScalingStep(ctx, claimed, unclaimed)
 	}
-	return s.releaseClaim(ctx, claimed, claimed.withStep(onSuccess))
+	return s.releaseScalingStep(ctx, claimed, claimed.withStep(onSuccess))
 }
 
 // callWithTimeout calls fn and waits for at most Policy.Timeout, even if fn ignores its context.
@@ -72,9 +72,9 @@ func (s *scaler) callWithTimeout(ctx context.Context, fn func(context.Context, O
 	return cmp.Or(failure, err)
 }
 
-// claimStep records in the cluster's shared scaling state that this member executes the current step. The update
+// claimScalingStep records in the cluster's shared scaling state that this member executes the current step. The update
 // needs a majority, so a partitioned member cannot start a provisioner call.
-func (s *scaler) claimStep(ctx context.Context) (claimed agreedScalingState, ok bool, err error) {
+func (s *scaler) claimScalingStep(ctx context.Context) (claimed agreedScalingState, ok bool, err error) {
 	claimed = s.intent
 	claimed.Actor = s.self
 	claimed.Tries = claimed.Tries + 1
@@ -82,10 +82,10 @@ func (s *scaler) claimStep(ctx context.Context) (claimed agreedScalingState, ok 
 	return claimed, ok, err
 }
 
-// releaseClaim records that this member is no longer executing the current scaling step. The parameter claimed is
-// the state that claimStep returned, and next is the state that replaces it. Nothing changes if another member has
+// releaseScalingStep records that this member is no longer executing the current scaling step. The parameter claimed is
+// the state that claimScalingStep returned, and next is the state that replaces it. Nothing changes if another member has
 // taken over the step.
-func (s *scaler) releaseClaim(ctx context.Context, claimed, next agreedScalingState) error {
+func (s *scaler) releaseScalingStep(ctx context.Context, claimed, next agreedScalingState) error {
 	for {
 		if err := s.reloadScalingState(ctx); err != nil || s.intent != claimed {
 			return err

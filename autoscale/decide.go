@@ -39,7 +39,7 @@ func (s *scaler) evaluateLoad(ctx context.Context) error {
 	for _, name := range names {
 		t := s.trends[name]
 		if held := run.Since(t.since); (t.want == stepStart && held >= s.GrowAfter) || (t.want == stepLeave && held >= s.ShrinkAfter) {
-			why := s.proposeOrder(ctx, centres[name], t)
+			why := s.proposeScaling(ctx, centres[name], t)
 			if why == nil {
 				return nil
 			}
@@ -69,9 +69,9 @@ func (s *scaler) measureLoads(ctx context.Context) (map[string][]nodeLoad, error
 	return centres, err
 }
 
-// proposeOrder proposes adding or removing a node, as the load trend t recommends. It fails if the cluster is
+// proposeScaling proposes adding or removing a node, as the load trend t recommends. It fails if the cluster is
 // unstable, or if removing a node would overload the others.
-func (s *scaler) proposeOrder(ctx context.Context, nodes []nodeLoad, t *loadTrend) error {
+func (s *scaler) proposeScaling(ctx context.Context, nodes []nodeLoad, t *loadTrend) error {
 	status, err := s.db.Status(ctx)
 	if err == nil {
 		err = checkClusterStable(status, t.want)

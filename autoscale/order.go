@@ -94,12 +94,12 @@ func (s *scaler) leaveCluster(ctx context.Context, status kvstore.Status) error 
 	if err := checkClusterStable(status, stepLeave); err != nil {
 		return err
 	}
-	claimed, ok, err := s.claimStep(ctx)
+	claimed, ok, err := s.claimScalingStep(ctx)
 	if !ok {
 		return err
 	}
 	if err = s.db.Leave(ctx); errors.Is(err, kvstore.ErrAborted) {
-		return s.releaseClaim(ctx, claimed, claimed.withStep(stepIdle))
+		return s.releaseScalingStep(ctx, claimed, claimed.withStep(stepIdle))
 	}
 	return err
 }

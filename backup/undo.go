@@ -169,7 +169,7 @@ func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, 
 	if err != nil {
 		return err
 	}
-	views, err := catalog.ViewsOfWritesSince(since, cluster)
+	views, err := catalog.ViewsCoveringWritesSince(since, cluster)
 	u.deleted = map[string]time.Time{}
 	for _, v := range views {
 		onwards := u.archive.At(time.Time{})

@@ -91,7 +91,7 @@ func (n Node) Change(ctx context.Context, change kvstore.Change) iter.Seq2[kvsto
 // node is recognized by leaving Plan.Replicas unset.
 func (n Node) checkSupportsKeepReplicas(ctx context.Context) error {
 	var p wire.Reply
-	t, r, err := n.beginTask(ctx)
+	t, r, err := n.prepareCall(ctx)
 	if err == nil {
 		err = t.sendAndReceive(r, &wire.Request{Op: wire.Plan, RequestEntry: wire.RequestEntry{Value: []byte("{}")}}, &p)
 	}

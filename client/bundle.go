@@ -39,7 +39,7 @@ const (
 // concentrates its writes on the nodes that come first.
 var processSeed = run.NewRand(0, "ranks", 0).Uint64()
 
-func nodeRank(node string, seed uint64) uint64 {
+func nodePreferenceRank(node string, seed uint64) uint64 {
 	return run.MixBits(cmp.Or(seed, processSeed) ^ ring.Token(node))
 }
 

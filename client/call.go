@@ -93,11 +93,11 @@ func (k *call) Complete(tag uint64, reply []byte, err error) {
 
 // send sends the original request (i = 0) or its hedged copy (i = 1). If it returns an error, nothing was sent and
 // the transport will not call Complete.
-func (k *call) send(i uint64, r *route, op wire.Op, deadline time.Time) error {
-	k.routes[i] = r
-	k.sentAt[i] = monotonicNow()
-	r.health.lastSentAt.Store(int64(k.sentAt[i]))
-	return r.peer.Call(uint8(op), deadline, nil, k.message, k, k.mu.generation<<1|i)
+func (k *call) send(copyIndex uint64, r *route, op wire.Op, deadline time.Time) error {
+	k.routes[copyIndex] = r
+	k.sentAt[copyIndex] = monotonicNow()
+	r.health.lastSentAt.Store(int64(k.sentAt[copyIndex]))
+	return r.peer.Call(uint8(op), deadline, nil, k.message, k, k.mu.generation<<1|copyIndex)
 }
 
 // addPendingReply records that one more reply is expected.
@@ -297,7 +297,7 @@ func (s *slowCallSweeper) wake() {
 	}
 }
 
-func (c *Client) sweepSlowCalls() {
+func (c *Client) wakeCallersOfSlowCalls() {
 	var calls []*call
 	for c.life.SleepUnlessStopped(sweepInterval) {
 		now := int64(monotonicNow())

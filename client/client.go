@@ -107,7 +107,7 @@ func (c *Client) connect(ctx context.Context) error {
 	if ctx == nil {
 		return errNoContext
 	}
-	deadline, err := c.life.Deadline(ctx)
+	deadline, err := c.life.CallDeadline(ctx)
 	if err != nil {
 		return err
 	}
@@ -127,7 +127,7 @@ func (c *Client) connect(ctx context.Context) error {
 		}
 		m.lanes = append(m.lanes, mux)
 	}
-	c.life.Go(c.sweepSlowCalls)
+	c.life.Go(c.wakeCallersOfSlowCalls)
 	m.start()
 	t, err := m.awaitRoutingTable(ctx, deadline, func(t *routingTable) bool { return len(t.routes) > 0 || t.allProbed })
 	if len(t.routes) == 0 {
@@ -138,7 +138,7 @@ func (c *Client) connect(ctx context.Context) error {
 		return err
 	}
 	t, _ = m.awaitRoutingTable(ctx, run.Now().Add(otherMembersTimeout), func(t *routingTable) bool { return t.allProbed })
-	m.update(m.chooseDefaultNodeLocked)
+	m.updateAndPublishRoutes(m.chooseDefaultNodeLocked)
 	centre := c.opts.DataCenter
 	inCentre := func(n ring.Node) bool { return n.DataCenter == centre }
 	if centre != "" && t.ring != nil && !slices.ContainsFunc(t.ring.Nodes(), inCentre) {

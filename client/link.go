@@ -57,7 +57,7 @@ func (l *link) reconnectLoop() {
 			peer.Close()
 			lost = true
 		}
-		l.update(func() {
+		l.updateAndPublishRoutes(func() {
 			l.route = nil
 			l.err = err
 			wanted = !lost || slices.Contains(l.wantedAddrsLocked(), l.addr)
@@ -89,7 +89,7 @@ func (l *link) pollLayout(peer *transport.Peer) error {
 		if a.Body != nil || l.route == nil {
 			var layout wire.ClusterLayout
 			if err = json.Unmarshal(a.Body, &layout); err == nil {
-				l.update(func() { err = l.applyLayoutLocked(l, peer, layout, a.ClockReading) })
+				l.updateAndPublishRoutes(func() { err = l.applyLayoutLocked(l, peer, layout, a.ClockReading) })
 			}
 			if err != nil {
 				return err
@@ -117,9 +117,9 @@ func sendAsync(peer *transport.Peer, q *wire.Request, deadline time.Time) (<-cha
 // reading, and keeping only a few lets the estimate follow clocks that drift or pause.
 const maxClockReadings = 4
 
-// A nodeClock converts the client's deadlines to one node's monotonic clock, using clock readings from the node's
+// A nodeClockEstimate converts the client's deadlines to one node's monotonic clock, using clock readings from the node's
 // replies. It ignores the time that a reply spends in transit, which makes converted deadlines slightly early.
-type nodeClock struct {
+type nodeClockEstimate struct {
 	id uint64
 	// ahead is a lower bound, in nanoseconds, on how far the node's clock is ahead of the client's.
 	ahead atomic.Int64
@@ -133,7 +133,7 @@ type nodeClock struct {
 
 // addReading updates the estimated clock offset. reading is the node's time from a reply, and now is the client's
 // time after that reply arrived.
-func (c *nodeClock) addReading(reading time.Duration, now monotonicTime) {
+func (c *nodeClockEstimate) addReading(reading time.Duration, now monotonicTime) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.mu.ahead) == maxClockReadings {
@@ -143,7 +143,7 @@ func (c *nodeClock) addReading(reading time.Duration, now monotonicTime) {
 	c.ahead.Store(int64(slices.Max(c.mu.ahead)))
 }
 
-func (c *nodeClock) toNodeDeadline(t time.Time) wire.Deadline {
+func (c *nodeClockEstimate) toNodeDeadline(t time.Time) wire.Deadline {
 	// Cap the deadline so that adding the clock offset cannot overflow.
 	at := min(t.Sub(clockOrigin), math.MaxInt64/2)
 	return wire.Deadline{Clock: c.id, At: max(at+time.Duration(c.ahead.Load()), 0)}

@@ -21,7 +21,7 @@ const maxParallelSubBatches = 32
 
 // GetMany reads several keys, with at most one request to each of their owners. See [kvstore.DB.GetMany].
 func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
-	if r, _ := c.testRecorders(ctx); r != nil {
+	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
 		return r.GetMany(ctx, slices.Clone(keys), slices.Clone(opts)...)
 	}
 	if len(keys) > kvstore.MaxBatch {
@@ -48,7 +48,7 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 // Apply carries out a batch, with at most one request to each owner of its keys. It
 // is not atomic. See [kvstore.DB.Apply].
 func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvstore.BatchOption) error {
-	if r, _ := c.testRecorders(ctx); r != nil {
+	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
 		return r.Apply(ctx, writes, slices.Clone(opts)...)
 	}
 	if writes == nil {

@@ -71,7 +71,7 @@ func newMemberTracker(life *run.Lifecycle, o *Options, seeds []string, jitter fu
 }
 
 func (m *memberTracker) start() {
-	m.update(func() {
+	m.updateAndPublishRoutes(func() {
 		for i, s := range m.mu.seeds {
 			if isDNSSeed(s.name) {
 				m.life.Go(func() { m.resolveSeedLoop(i, s.name) })
@@ -99,7 +99,7 @@ func (m *memberTracker) resolveSeedLoop(i int, name string) {
 		}
 		addrs, err := cluster.LookupSeed(m.life.Context(), name)
 		last = run.Now()
-		m.update(func() {
+		m.updateAndPublishRoutes(func() {
 			if s := &m.mu.seeds[i]; len(addrs) > 0 {
 				s.addrs = addrs
 				s.err = nil
@@ -126,24 +126,24 @@ func (m *memberTracker) dnsNameOf(addr string) string {
 	return ""
 }
 
-// update calls change with m.mu held, connects to any new addresses, and publishes a new routing table.
-func (m *memberTracker) update(change func()) {
+// updateAndPublishRoutes calls change with m.mu held, connects to any new addresses, and publishes a new routing table.
+func (m *memberTracker) updateAndPublishRoutes(change func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	change()
-	type end struct {
+	type linkKey struct {
 		addr string
 		lane int
 	}
-	linked := map[end]bool{}
+	linked := map[linkKey]bool{}
 	for _, l := range m.mu.links {
-		linked[end{l.addr, l.lane}] = true
+		linked[linkKey{l.addr, l.lane}] = true
 	}
 	for _, addr := range m.wantedAddrsLocked() {
 		for lane := range m.lanes {
-			if !linked[end{addr, lane}] {
+			if !linked[linkKey{addr, lane}] {
 				l := &link{memberTracker: m, addr: addr, lane: lane}
-				linked[end{addr, lane}] = true
+				linked[linkKey{addr, lane}] = true
 				m.mu.links = append(m.mu.links, l)
 				m.life.Go(l.reconnectLoop)
 			}
@@ -161,7 +161,7 @@ func (m *memberTracker) wantedAddrsLocked() (addrs []string) {
 
 // applyLayoutLocked records the cluster layout that a node has reported over the connection l, and sets l.route so
 // that calls can use the connection. It returns an error if the node belongs to another cluster.
-func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout wire.ClusterLayout, reading time.Duration) error {
+func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout wire.ClusterLayout, nodeClockReading time.Duration) error {
 	switch {
 	case m.opts.Cluster != "" && layout.Cluster != m.opts.Cluster:
 		return fmt.Errorf("%w: its name is %q, and Options.Cluster is %q", transport.ErrWrongCluster, layout.Cluster, m.opts.Cluster)
@@ -187,13 +187,13 @@ func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout 
 		peer:          peer,
 		mux:           m.lanes[l.lane],
 		lane:          l.lane,
-		health:        &nodeHealth{rank: nodeRank(layout.Node, m.opts.Seed)},
+		health:        &nodeHealth{rank: nodePreferenceRank(layout.Node, m.opts.Seed)},
 	}
-	r.clock = &nodeClock{id: layout.Clock}
+	r.clock = &nodeClockEstimate{id: layout.Clock}
 	if l.route != nil && l.route.Clock == layout.Clock {
 		r.clock = l.route.clock
 	}
-	r.clock.addReading(reading, monotonicNow())
+	r.clock.addReading(nodeClockReading, monotonicNow())
 	r.near = layout.DataCenter == m.mu.first.DataCenter
 	if m.opts.DataCenter != "" {
 		r.near = layout.DataCenter == m.opts.DataCenter
@@ -206,14 +206,14 @@ func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout 
 	l.route = r
 	l.err = nil
 	if !m.opts.SeedsOnly {
-		m.collectAddrsLocked()
+		m.refreshMemberAddrsLocked()
 	}
 	return nil
 }
 
-// collectAddrsLocked sets memberAddrs to the union of the addresses that the connected nodes report. Their reports
+// refreshMemberAddrsLocked sets memberAddrs to the union of the addresses that the connected nodes report. Their reports
 // may differ during a membership change. Old addresses are kept until some connected node is ready and up to date.
-func (m *memberTracker) collectAddrsLocked() {
+func (m *memberTracker) refreshMemberAddrsLocked() {
 	var addrs, last []string
 	current := false
 	for _, l := range m.mu.links {

@@ -35,7 +35,7 @@ func (n Node) ID() string { return n.id }
 // Status returns the state of the cluster as this node sees it. See [kvstore.DB.Status].
 func (n Node) Status(ctx context.Context) (kvstore.Status, error) {
 	var p wire.Reply
-	t, r, err := n.beginTask(ctx)
+	t, r, err := n.prepareCall(ctx)
 	if err == nil {
 		err = t.sendAndReceive(r, &wire.Request{Op: wire.Status}, &p)
 	}
@@ -97,9 +97,9 @@ func requestWithNodeIDs(op wire.Op, nodes []string) wire.Request {
 	return q
 }
 
-// beginTask prepares a call to the node and returns the connection to use. If the node is not connected, beginTask
+// prepareCall prepares a call to the node and returns the connection to use. If the node is not connected, beginTask
 // waits long enough for one more connection attempt.
-func (n Node) beginTask(ctx context.Context) (t task, r *route, err error) {
+func (n Node) prepareCall(ctx context.Context) (t task, r *route, err error) {
 	if t, err = n.c.beginTask(ctx, "", "", coord.Default); err != nil {
 		return t, nil, err
 	}
@@ -136,7 +136,7 @@ func (n Node) streamProgress(ctx context.Context, q wire.Request, yield func(kvs
 // If onProgress is not nil, it is called after each progress report, with any error that the report carries. It can
 // return false to cancel the request. A membership change continues even then.
 func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Reply, onProgress func(error) bool) error {
-	t, r, err := n.beginTask(ctx)
+	t, r, err := n.prepareCall(ctx)
 	if err != nil {
 		return err
 	}

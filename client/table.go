@@ -48,7 +48,7 @@ type route struct {
 	lane int
 	// near reports whether the node is in the client's data centre.
 	near   bool
-	clock  *nodeClock
+	clock  *nodeClockEstimate
 	health *nodeHealth // shared by all routes to the node
 }
 

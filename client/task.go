@@ -58,7 +58,7 @@ func (c *Client) beginTask(ctx context.Context, opName, key string, level coord.
 	} else {
 		t.token = c.nextRandom()
 	}
-	if t.deadline, err = c.life.Deadline(ctx); err != nil {
+	if t.deadline, err = c.life.CallDeadline(ctx); err != nil {
 		err = t.noReplyError(nil, err, false)
 	}
 	return t, err

@@ -20,7 +20,7 @@ import (
 func (c *Client) Update(
 	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
 ) (kvstore.Item, error) {
-	if r, _ := c.testRecorders(ctx); r != nil {
+	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
 		return r.Update(ctx, key, fn, slices.Clone(opts)...)
 	}
 	u := updateTask{fn: fn, stopwatch: coord.StartUpdateFuncTimer()}
@@ -58,7 +58,7 @@ type updateTask struct {
 // client may get another error first.
 func (u *updateTask) annotateErrorIfFuncWasSlow(err error) error {
 	q, ok := err.(*kvstore.QuorumError)
-	slow := u.stopwatch.SlowFunctionError(u.deadline)
+	slow := u.stopwatch.ErrorIfFunctionWasSlow(u.deadline)
 	if !ok || slow == nil {
 		return err
 	}

@@ -41,16 +41,16 @@ func newUpdateLimiter() *updateLimiter {
 
 // acquire waits for a slot for an Update of key. If it succeeds, the caller must pass the result to release.
 func (l *updateLimiter) acquire(ctx context.Context, key string, deadline time.Time) (*perKeySemaphore, error) {
-	k := l.refKeySemaphore(key)
+	k := l.addKeySemaphoreUser(key)
 	err := k.slots.acquire(ctx, deadline)
 	if err != nil {
-		l.unrefKeySemaphore(k)
+		l.removeKeySemaphoreUser(k)
 		return nil, err
 	}
 	err = l.total.acquire(ctx, deadline)
 	if err != nil {
 		k.slots.release()
-		l.unrefKeySemaphore(k)
+		l.removeKeySemaphoreUser(k)
 		return nil, err
 	}
 	return k, nil
@@ -59,10 +59,10 @@ func (l *updateLimiter) acquire(ctx context.Context, key string, deadline time.T
 func (l *updateLimiter) release(k *perKeySemaphore) {
 	l.total.release()
 	k.slots.release()
-	l.unrefKeySemaphore(k)
+	l.removeKeySemaphoreUser(k)
 }
 
-func (l *updateLimiter) refKeySemaphore(key string) *perKeySemaphore {
+func (l *updateLimiter) addKeySemaphoreUser(key string) *perKeySemaphore {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	k := l.keys[key]
@@ -75,7 +75,7 @@ func (l *updateLimiter) refKeySemaphore(key string) *perKeySemaphore {
 	return k
 }
 
-func (l *updateLimiter) unrefKeySemaphore(k *perKeySemaphore) {
+func (l *updateLimiter) removeKeySemaphoreUser(k *perKeySemaphore) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	k.users--

@@ -31,7 +31,7 @@ const (
 // then removes the old total from the other replicas.
 type counter struct {
 	totals   []actorTotal
-	requests []countedRequest
+	requests []incrementWithID
 }
 
 // An actorTotal is the sum of one actor's increments.
@@ -43,15 +43,15 @@ type actorTotal struct {
 func (t actorTotal) itemDot() vclock.Dot      { return t.dot }
 func (t actorTotal) compare(u actorTotal) int { return cmp.Compare(t.n, u.n) }
 
-// A countedRequest records an increment with a request ID, so that a retry can be detected.
-type countedRequest struct {
+// A incrementWithID records an increment with a request ID, so that a retry can be detected.
+type incrementWithID struct {
 	dot   vclock.Dot
 	id    string
 	delta int64
 }
 
-func (r countedRequest) itemDot() vclock.Dot { return r.dot }
-func (r countedRequest) compare(s countedRequest) int {
+func (r incrementWithID) itemDot() vclock.Dot { return r.dot }
+func (r incrementWithID) compare(s incrementWithID) int {
 	return cmp.Or(cmp.Compare(r.id, s.id), cmp.Compare(r.delta, s.delta))
 }
 
@@ -60,7 +60,7 @@ func (r countedRequest) compare(s countedRequest) int {
 // A total that survives the merge must keep its request IDs, or a retried increment would count twice. After a
 // failed Paxos proposal, the IDs of Paxos writes can wrongly appear to have been removed. So if the total of the
 // Paxos writes is taken from only one of the counters, that counter's IDs are restored too.
-func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext) counter {
+func mergeCounters(a counter, seenA causalContext, b counter, seenB causalContext) counter {
 	totals := mergeItems(a.totals, seenA, b.totals, seenB)
 	requests, droppedA, droppedB := mergeByDots(a.requests, seenA, b.requests, seenB)
 	prevails := func(one, other counter) bool {
@@ -149,11 +149,11 @@ func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded fun
 			totals = append(totals, t)
 		}
 	}
-	known := requestID != "" && slices.ContainsFunc(c.requests, func(r countedRequest) bool { return r.id == requestID })
+	known := requestID != "" && slices.ContainsFunc(c.requests, func(r incrementWithID) bool { return r.id == requestID })
 	requests := c.requests
 	duplicates := c.duplicateRequests()
 	if requestID != "" || len(duplicates) > 0 {
-		requests = append(make([]countedRequest, 0, len(requests)+1), requests...)
+		requests = append(make([]incrementWithID, 0, len(requests)+1), requests...)
 	}
 	for _, at := range slices.Backward(duplicates) {
 		r := requests[at.repeatIndex]
@@ -166,7 +166,7 @@ func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded fun
 	if !known {
 		own.add(delta)
 		if requestID != "" {
-			requests = slices.Insert(requests, insertionIndex(requests, d), countedRequest{d, requestID, delta})
+			requests = slices.Insert(requests, insertionIndex(requests, d), incrementWithID{d, requestID, delta})
 		}
 	}
 	n, err := own.int64()
@@ -208,7 +208,7 @@ func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, requestID string)
 	}
 	next.totals = insertByDot(next.totals, actorTotal{d, n})
 	if requestID != "" {
-		next.requests = insertByDot(next.requests, countedRequest{d, requestID, delta})
+		next.requests = insertByDot(next.requests, incrementWithID{d, requestID, delta})
 	}
 	return next
 }
@@ -234,7 +234,7 @@ func (c counter) dropOldestRequestIDs(duplicates []duplicateRequest) counter {
 		countedTwice[r.firstIndex] = true
 		countedTwice[r.repeatIndex] = true
 	}
-	kept := make([]countedRequest, 0, len(c.requests))
+	kept := make([]incrementWithID, 0, len(c.requests))
 	for i, r := range c.requests {
 		if over > 0 && !countedTwice[i] {
 			over--

@@ -42,7 +42,7 @@ func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 		}
 		previous = d
 	}
-	r.checkActors(context)
+	r.checkActorsMatchContent(context)
 	if r.finish() != nil {
 		return EncodedCounter{}, false
 	}
@@ -117,7 +117,7 @@ func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, requestID 
 	w.writeCount(requests)
 	w.b = append(w.b, kept...)
 	if remembers {
-		w.writeRequest(countedRequest{d, requestID, delta})
+		w.writeRequest(incrementWithID{d, requestID, delta})
 	}
 	return w.b, true
 }
@@ -140,8 +140,8 @@ func requestIDRange(requests []byte, offset int) (from, to int) {
 func (c EncodedCounter) findRequestID(id string) (found, hasDuplicates bool) {
 	// A span is the byte range of one request ID. A counter has at most MaxRequests encoded requests of under 100
 	// bytes each, so the offsets fit in 16 bits.
-	type span struct{ from, to uint16 }
-	var table [4 * MaxRequests]span
+	type idByteRange struct{ from, to uint16 }
+	var table [4 * MaxRequests]idByteRange
 	requests := c.b[c.start:]
 	for from, to := 0, 0; to < len(requests); {
 		from, to = requestIDRange(requests, to)
@@ -151,7 +151,7 @@ func (c EncodedCounter) findRequestID(id string) (found, hasDuplicates bool) {
 		for ; table[slot].to != 0; slot = (slot + 1) % uint64(len(table)) {
 			hasDuplicates = hasDuplicates || bytes.Equal(requests[table[slot].from:table[slot].to], other)
 		}
-		table[slot] = span{uint16(from), uint16(to)}
+		table[slot] = idByteRange{uint16(from), uint16(to)}
 	}
 	return found, hasDuplicates
 }

@@ -14,7 +14,7 @@ import (
 type EncodedSet struct {
 	b       []byte
 	context vclock.History
-	actors  []actorEntry
+	actors  []actorDotStats
 	// count is the number of elements.
 	count int
 	// starts is a sparse index for binary search. It holds the byte offset of the first element in each group of
@@ -31,7 +31,7 @@ func ParseSet(b []byte) (EncodedSet, error) {
 		return EncodedSet{}, fmt.Errorf("%w: a %v, not a %v", ErrKind, kind, SetKind)
 	}
 	count, starts := r.validateAndIndexElements()
-	r.checkActors(context)
+	r.checkActorsMatchContent(context)
 	if err := r.finish(); err != nil {
 		return EncodedSet{}, err
 	}
@@ -121,7 +121,7 @@ func (s EncodedSet) applyWithoutDecoding(dst []byte, changes []element, d vclock
 		elements++
 		w.size += countBytes + len(e.name) + 1 + minDotBytes
 	}
-	if slices.ContainsFunc(actors, func(a actorEntry) bool { return a.dots == 0 }) {
+	if slices.ContainsFunc(actors, func(a actorDotStats) bool { return a.dots == 0 }) {
 		return nil, false
 	}
 
@@ -167,7 +167,7 @@ func (s EncodedSet) find(name string) (from, to int) {
 
 // decrementActorRefCounts accounts for removing the set element at offset. It decrements the reference count of each
 // actor that had added the element.
-func (s EncodedSet) decrementActorRefCounts(offset int, actors []actorEntry) {
+func (s EncodedSet) decrementActorRefCounts(offset int, actors []actorDotStats) {
 	r := reader{b: s.b, off: offset}
 	r.bytes()
 	for range r.uvarint() {

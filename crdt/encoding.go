@@ -56,7 +56,7 @@ const (
 )
 
 // Encoded reports whether b starts with the magic prefix of an encoded State. It does not check the format version.
-func Encoded(b []byte) (hasStateMagic bool) {
+func Encoded(b []byte) (looksLikeEncodedState bool) {
 	return len(b) > len(magic) && string(b[:len(magic)]) == magic
 }
 
@@ -73,7 +73,7 @@ func (s State) Append(dst []byte) []byte {
 	slices.Sort(w.actors)
 	w.actors = slices.Compact(w.actors)
 	w.writeHeader(s.kind, s.context)
-	w.writeStore(s.kind, &s.store)
+	w.writeContent(s.kind, &s.store)
 	return w.b
 }
 
@@ -86,7 +86,7 @@ type writer struct {
 }
 
 // collectActorsAndSize records the actors of all dots in s and estimates the encoded size of s.
-func (w *writer) collectActorsAndSize(s *store) {
+func (w *writer) collectActorsAndSize(s *stateContent) {
 	w.size += 2 * countBytes
 	for _, t := range s.counter.totals {
 		w.collectActor(t.dot)
@@ -147,7 +147,7 @@ func (w *writer) writeDot(d vclock.Dot) {
 	w.b = binary.BigEndian.AppendUint64(binary.AppendUvarint(w.b, uint64(i)), d.Stamp)
 }
 
-func (w *writer) writeRequest(r countedRequest) {
+func (w *writer) writeRequest(r incrementWithID) {
 	w.writeDot(r.dot)
 	w.b = binary.AppendVarint(w.b, r.delta)
 	w.writeString(r.id)
@@ -166,7 +166,7 @@ func (w *writer) writeString(s string) {
 	w.b = append(w.b, s...)
 }
 
-func (w *writer) writeStore(k Kind, s *store) {
+func (w *writer) writeContent(k Kind, s *stateContent) {
 	switch k {
 	case CounterKind:
 		w.writeCount(len(s.counter.totals))
@@ -194,7 +194,7 @@ func (w *writer) writeStore(k Kind, s *store) {
 		for i := range s.fields {
 			w.writeString(s.fields[i].name)
 			w.b = append(w.b, byte(s.fields[i].kind))
-			w.writeStore(s.fields[i].kind, &s.fields[i].store)
+			w.writeContent(s.fields[i].kind, &s.fields[i].store)
 		}
 	}
 }
@@ -205,8 +205,8 @@ func Decode(b []byte) (State, error) {
 	r := reader{b: b}
 	var s State
 	s.kind, s.context = r.readHeader()
-	s.store = r.readStore(s.kind)
-	r.checkActors(s.context)
+	s.store = r.readContent(s.kind)
+	r.checkActorsMatchContent(s.context)
 	if err := r.finish(); err != nil {
 		return State{}, err
 	}

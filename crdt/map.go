@@ -14,7 +14,7 @@ import (
 type field struct {
 	name  string
 	kind  Kind
-	store store
+	store stateContent
 }
 
 func (f *field) compare(g *field) int {
@@ -41,11 +41,11 @@ func setField(fields []field, f field) []field {
 	return slices.Insert(out, i, f)
 }
 
-func mergeFields(a []field, seenA mergeContext, b []field, seenB mergeContext) []field {
+func mergeFields(a []field, seenA causalContext, b []field, seenB causalContext) []field {
 	var j []field
 	for len(a) > 0 || len(b) > 0 {
 		var f field
-		var x, y store
+		var x, y stateContent
 		switch order := compareListHeads(len(a), len(b), func() int { return a[0].compare(&b[0]) }); {
 		case order < 0:
 			f = a[0]
@@ -62,7 +62,7 @@ func mergeFields(a []field, seenA mergeContext, b []field, seenB mergeContext) [
 			a = a[1:]
 			b = b[1:]
 		}
-		f.store = mergeStores(x, seenA, y, seenB)
+		f.store = mergeContents(x, seenA, y, seenB)
 		if !f.store.isEmpty() {
 			j = append(j, f)
 		}
@@ -104,7 +104,7 @@ func (s State) ApplyToFields(mutations []Mutation, d vclock.Dot) (State, error) 
 	if len(mutations) == 0 {
 		return s, nil
 	}
-	changed := make(map[Field]store, len(mutations))
+	changed := make(map[Field]stateContent, len(mutations))
 	for i := range mutations {
 		m := &mutations[i]
 		if m.Kind != MapKind {
@@ -114,7 +114,7 @@ func (s State) ApplyToFields(mutations []Mutation, d vclock.Dot) (State, error) 
 			return State{}, err
 		}
 		if m.Remove {
-			changed[m.Field] = store{}
+			changed[m.Field] = stateContent{}
 			continue
 		}
 		content, again := changed[m.Field]
@@ -133,11 +133,11 @@ func (s State) ApplyToFields(mutations []Mutation, d vclock.Dot) (State, error) 
 		}
 		changed[m.Field] = content
 	}
-	return State{MapKind, s.context.Add(d), store{fields: replaceFields(s.store.fields, changed)}}, nil
+	return State{MapKind, s.context.Add(d), stateContent{fields: replaceFields(s.store.fields, changed)}}, nil
 }
 
 // replaceFields is like setField for many fields at once.
-func replaceFields(fields []field, changed map[Field]store) []field {
+func replaceFields(fields []field, changed map[Field]stateContent) []field {
 	changes := make([]field, 0, len(changed))
 	for f, content := range changed {
 		changes = append(changes, field{f.Name, f.Kind, content})

@@ -125,7 +125,7 @@ func checkApplyPreconditions(kind Kind, context vclock.History, m *Mutation, d v
 }
 
 // apply returns s with m applied to its counter, set or register.
-func (s store) apply(m *Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) (store, error) {
+func (s stateContent) apply(m *Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) (stateContent, error) {
 	var err error
 	switch m.targetKind() {
 	case CounterKind:

@@ -373,7 +373,7 @@ func TestOracle(t *testing.T) {
 func TestOracleSees(t *testing.T) {
 	require.ErrorContains(t, oracle(50, func(r *run) {
 		r.merge = func(a, b State) (State, error) {
-			return State{r.kind, a.context.Join(b.context), mergeStores(a.store, mergeContext{}, b.store, mergeContext{})}, nil
+			return State{r.kind, a.context.Join(b.context), mergeContents(a.store, causalContext{}, b.store, causalContext{})}, nil
 		}
 	}), "the history says")
 	for _, change := range []func(*run){

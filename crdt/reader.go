@@ -16,22 +16,22 @@ type reader struct {
 	b      []byte
 	off    int
 	err    error
-	actors []actorEntry
+	actors []actorDotStats
 	// copied is the whole input as a string, made on first use. Decoded strings are substrings of it, which saves
 	// an allocation for each.
 	copied string
 }
 
-// An actorEntry describes one actor (writer) listed in the header of an encoded state. It counts the actor's
+// An actorDotStats describes one actor (writer) listed in the header of an encoded state. It counts the actor's
 // mutation IDs (dots) as they are decoded, so that the header can be validated.
-type actorEntry struct {
+type actorDotStats struct {
 	id   uint64
 	dots int
 	// newest is the highest timestamp among the actor's dots.
 	newest uint64
 }
 
-func (a *actorEntry) recordDot(stamp uint64) {
+func (a *actorDotStats) recordDot(stamp uint64) {
 	a.dots++
 	a.newest = max(a.newest, stamp)
 }
@@ -60,9 +60,9 @@ func (r *reader) readHeader() (kind Kind, context vclock.History) {
 	return kind, context
 }
 
-// checkActors validates the header's list of actors (writers) against the decoded content. Each actor must have
+// checkActorsMatchContent validates the header's list of actors (writers) against the decoded content. Each actor must have
 // written some item, and the causal context must include the actor's newest write.
-func (r *reader) checkActors(context vclock.History) {
+func (r *reader) checkActorsMatchContent(context vclock.History) {
 	for _, a := range r.actors {
 		switch {
 		case a.dots == 0:
@@ -73,7 +73,7 @@ func (r *reader) checkActors(context vclock.History) {
 	}
 }
 
-func (r *reader) readStore(k Kind) (s store) {
+func (r *reader) readContent(k Kind) (s stateContent) {
 	switch k {
 	case CounterKind:
 		n := r.readCount(minDotBytes + 1)
@@ -82,10 +82,10 @@ func (r *reader) readStore(k Kind) (s store) {
 			s.counter.totals = append(s.counter.totals, actorTotal{r.readDot(), r.varint()})
 		}
 		n = r.readCount(minRequestBytes)
-		s.counter.requests = make([]countedRequest, 0, n)
+		s.counter.requests = make([]incrementWithID, 0, n)
 		for range n {
 			d, delta, id := r.readRememberedIncrement()
-			s.counter.requests = append(s.counter.requests, countedRequest{d, r.lastBytesAsString(len(id)), delta})
+			s.counter.requests = append(s.counter.requests, incrementWithID{d, r.lastBytesAsString(len(id)), delta})
 		}
 		checkDotOrder(r, s.counter.totals)
 		checkDotOrder(r, s.counter.requests)
@@ -164,14 +164,14 @@ func (r *reader) validateAndIndexElements() (n int, starts []int) {
 	var last []byte
 	for done := 0; done < n && r.err == nil; done += elementsPerRun {
 		starts = append(starts, r.off)
-		last = r.validateElementRun(min(n-done, elementsPerRun), last)
+		last = r.validateNextElements(min(n-done, elementsPerRun), last)
 	}
 	return n, starts
 }
 
-// validateElementRun validates the next n set elements and returns the name of the last. The elements must sort
+// validateNextElements validates the next n set elements and returns the name of the last. The elements must sort
 // after the name previous, which is nil at the start of the set.
-func (r *reader) validateElementRun(n int, previous []byte) (last []byte) {
+func (r *reader) validateNextElements(n int, previous []byte) (last []byte) {
 	for {
 		n, previous = r.validateElementsFast(n, previous)
 		if n == 0 {
@@ -249,7 +249,7 @@ func (r *reader) readField() field {
 	if f.kind != CounterKind && f.kind != SetKind && f.kind != RegisterKind {
 		r.fail("unknown kind of a field")
 	}
-	f.store = r.readStore(f.kind)
+	f.store = r.readContent(f.kind)
 	if f.store.isEmpty() {
 		r.fail("an empty field")
 	}
@@ -266,7 +266,7 @@ func checkDotOrder[T dottedItem[T]](r *reader, items []T) {
 }
 
 func (r *reader) readActors() {
-	r.actors = make([]actorEntry, r.readCount(8))
+	r.actors = make([]actorDotStats, r.readCount(8))
 	for i := range r.actors {
 		// readCount has checked that enough bytes remain.
 		r.actors[i].id = binary.BigEndian.Uint64(r.take(8))

@@ -73,8 +73,8 @@ type dotReplacer struct {
 	found bool
 }
 
-// addsTo reports whether the mutation adds to the given map field, or to the top-level value if target is zero.
-func (r *dotReplacer) addsTo(target Field) bool {
+// mutationAddsTo reports whether the mutation adds to the given map field, or to the top-level value if target is zero.
+func (r *dotReplacer) mutationAddsTo(target Field) bool {
 	if r.m.Field == (Field{}) && target.Kind == CounterKind {
 		// State.AddedByBallots describes changes to several counters of a map in one mutation. It leaves Field
 		// unset, and lists the counters' names in Add.
@@ -86,11 +86,11 @@ func (r *dotReplacer) addsTo(target Field) bool {
 
 // replaceDots returns a copy of s in which the mutation's old IDs are replaced by d. If s is the content of a map
 // field, target identifies that field. Otherwise target is zero.
-func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
-	changed := r.addsTo(target)
+func (r *dotReplacer) replaceDots(s stateContent, target Field, d vclock.Dot) stateContent {
+	changed := r.mutationAddsTo(target)
 	s.counter.totals = replaceItemDot(r, s.counter.totals, changed, func(t actorTotal) actorTotal { return actorTotal{d, t.n} })
-	s.counter.requests = replaceItemDot(r, s.counter.requests, false, func(q countedRequest) countedRequest {
-		return countedRequest{d, q.id, q.delta}
+	s.counter.requests = replaceItemDot(r, s.counter.requests, false, func(q incrementWithID) incrementWithID {
+		return incrementWithID{d, q.id, q.delta}
 	})
 	s.register = replaceItemDot(r, s.register, false, func(a registerValue) registerValue { return registerValue{d, a.value} })
 

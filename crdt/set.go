@@ -68,7 +68,7 @@ func sortedSetChanges(d vclock.Dot, add, remove []string) []element {
 	return slices.CompactFunc(changes, func(x, y element) bool { return x.name == y.name })
 }
 
-func mergeSets(a set, seenA mergeContext, b set, seenB mergeContext) set {
+func mergeSets(a set, seenA causalContext, b set, seenB causalContext) set {
 	var j set
 	for len(a) > 0 || len(b) > 0 {
 		var e element

@@ -57,12 +57,12 @@ var (
 type State struct {
 	kind    Kind
 	context vclock.History
-	store   store
+	store   stateContent
 }
 
-// A store holds the content of a CRDT: a counter, a set, a register or the fields of a map. Only one of the four is
+// A stateContent holds the content of a CRDT: a counter, a set, a register or the fields of a map. Only one of the four is
 // in use.
-type store struct {
+type stateContent struct {
 	counter  counter
 	set      set
 	register register
@@ -99,7 +99,7 @@ func (s State) merge(t State, areSiblings bool) (State, error) {
 		return State{}, fmt.Errorf("%w: a %v and a %v", ErrKind, s.kind, t.kind)
 	}
 	context := s.context.Join(t.context)
-	merged := mergeStores(s.store, mergeContext{s.context, areSiblings}, t.store, mergeContext{t.context, areSiblings})
+	merged := mergeContents(s.store, causalContext{s.context, areSiblings}, t.store, causalContext{t.context, areSiblings})
 	return State{s.kind, context, merged}, nil
 }
 
@@ -110,17 +110,17 @@ func (s State) See(historyToAdd vclock.History) State {
 	return s
 }
 
-// A mergeContext is the causal context of one side of a merge.
-type mergeContext struct {
+// A causalContext is the causal context of one side of a merge.
+type causalContext struct {
 	vclock.History
 	// mayHaveLosingBallots is set if the state may include failed Paxos proposals. A later Paxos write that lacks
 	// such a proposal's data may simply have missed it, rather than removed it.
 	mayHaveLosingBallots bool
 }
 
-// mergeStores merges the contents of two CRDTs of the same kind.
-func mergeStores(a store, seenA mergeContext, b store, seenB mergeContext) store {
-	return store{
+// mergeContents merges the contents of two CRDTs of the same kind.
+func mergeContents(a stateContent, seenA causalContext, b stateContent, seenB causalContext) stateContent {
+	return stateContent{
 		counter:  mergeCounters(a.counter, seenA, b.counter, seenB),
 		set:      mergeSets(a.set, seenA, b.set, seenB),
 		register: mergeItems(a.register, seenA, b.register, seenB),
@@ -129,7 +129,7 @@ func mergeStores(a store, seenA mergeContext, b store, seenB mergeContext) store
 }
 
 // isEmpty reports whether the store has no content.
-func (s *store) isEmpty() bool {
+func (s *stateContent) isEmpty() bool {
 	return len(s.counter.totals) == 0 && len(s.counter.requests) == 0 && len(s.set) == 0 && len(s.register) == 0 && len(s.fields) == 0
 }
 
@@ -142,16 +142,16 @@ type dottedItem[T any] interface {
 }
 
 // mergeItems merges two item lists that are sorted by dot, dropping the items that either side has removed.
-func mergeItems[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
+func mergeItems[T dottedItem[T]](a []T, seenA causalContext, b []T, seenB causalContext) []T {
 	merged, droppedA, droppedB := mergeByDots(a, seenA, b, seenB)
-	return insertAllByDot(merged, itemsOfLaterBallot(droppedA, seenA, droppedB, seenB))
+	return insertAllByDot(merged, droppedItemsToRestore(droppedA, seenA, droppedB, seenB))
 }
 
 // mergeByDots merges two item lists. It drops an item if the other side has seen it and no longer has it.
 //
 // droppedA and droppedB hold the dropped items that were written through Paxos. The caller may have to restore
-// some; see itemsOfLaterBallot.
-func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) (merged, droppedA, droppedB []T) {
+// some; see droppedItemsToRestore.
+func mergeByDots[T dottedItem[T]](a []T, seenA causalContext, b []T, seenB causalContext) (merged, droppedA, droppedB []T) {
 	for len(a) > 0 || len(b) > 0 {
 		switch {
 		case len(b) == 0 || (len(a) > 0 && a[0].itemDot().Less(b[0].itemDot())):
@@ -181,7 +181,7 @@ func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeC
 	return merged, droppedA, droppedB
 }
 
-// itemsOfLaterBallot returns the items that a merge of siblings must restore, or nil if there are none. a and b are
+// droppedItemsToRestore returns the items that a merge of siblings must restore, or nil if there are none. a and b are
 // the items from Paxos writes that the merge has dropped from each sibling.
 //
 // If both siblings lost items, each appears to have overwritten the other. The sibling with the later ballot then
@@ -189,7 +189,7 @@ func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeC
 //
 // This happens when a non-Paxos write builds on a failed proposal. Later Paxos writes lack that proposal's items,
 // yet appear to have seen them, because all Paxos writes share one version vector entry.
-func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
+func droppedItemsToRestore[T dottedItem[T]](a []T, seenA causalContext, b []T, seenB causalContext) []T {
 	if !seenA.mayHaveLosingBallots || len(a) == 0 || len(b) == 0 {
 		return nil
 	}
@@ -201,7 +201,7 @@ func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB
 
 // lastPaxosBallot returns the timestamp of the newest Paxos write that s has seen. If the version vector has no
 // entry for Paxos writes, it returns the timestamp of s.Floor, which is an upper bound.
-func lastPaxosBallot(s mergeContext) uint64 {
+func lastPaxosBallot(s causalContext) uint64 {
 	for _, d := range s.V {
 		if d.Strong() {
 			return d.Stamp

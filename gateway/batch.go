@@ -81,7 +81,7 @@ func (c *call) handleBatchWrite() error {
 			return err
 		}
 	}
-	if err := c.rejectIfDelayedByPause(); err != nil {
+	if err := c.rejectIfDelayedByProcessPause(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(c.ctx)
@@ -139,7 +139,7 @@ func (s *ndjsonStream) sendItems(keys []string) error {
 	}
 	for i, key := range keys {
 		if failed[i] != nil {
-			err = s.sendJSON(newKeyProblem(s.lines, key, failed[i]))
+			err = s.sendJSON(newBatchKeyFailure(s.lines, key, failed[i]))
 		} else {
 			err = s.sendItem(items[i])
 		}

@@ -45,17 +45,17 @@ var errorStatuses = []struct {
 	{kvstore.ErrListen, http.StatusInternalServerError, "listen"},
 }
 
-// A keyProblem is the failure of one key of a batch.
-type keyProblem struct {
+// A batchKeyFailure is the failure of one key of a batch.
+type batchKeyFailure struct {
 	Index int        `json:"index"`
 	Group *jsonBytes `json:"group,omitempty"`
 	Key   jsonBytes  `json:"key"`
 	*web.Problem
 }
 
-func newKeyProblem(index int, key string, err error) keyProblem {
+func newBatchKeyFailure(index int, key string, err error) batchKeyFailure {
 	group, name := splitKey(key)
-	return keyProblem{index, group, name, problemFromError(err)}
+	return batchKeyFailure{index, group, name, problemFromError(err)}
 }
 
 // problemFromError converts an error to an HTTP error response.
@@ -80,9 +80,9 @@ func problemFromError(err error) *web.Problem {
 		}
 	}
 	if batch, ok := errors.AsType[*kvstore.BatchError](err); ok {
-		failed := make([]keyProblem, len(batch.Failed))
+		failed := make([]batchKeyFailure, len(batch.Failed))
 		for i, f := range batch.Failed {
-			failed[i] = newKeyProblem(f.Index, f.Key, f.Err)
+			failed[i] = newBatchKeyFailure(f.Index, f.Key, f.Err)
 		}
 		p.Failed = failed
 	}

@@ -52,7 +52,7 @@ func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 	cursorGroup := p.cursorGroup
 	if p.group != nil {
 		opts = append(opts, kvstore.Group(*p.group))
-		if cursorGroup == nil && cursor.IsItemName(p.cursor, string(*p.group)) {
+		if cursorGroup == nil && cursor.IsItemNameRatherThanCursor(p.cursor, string(*p.group)) {
 			cursorGroup = p.group
 		}
 	}

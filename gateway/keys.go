@@ -51,7 +51,7 @@ func (c *call) handleGet() error {
 func (c *call) handlePut() error {
 	value, err := c.readBodyAndReauthorize()
 	if err == nil {
-		err = c.rejectIfDelayedByPause()
+		err = c.rejectIfDelayedByProcessPause()
 	}
 	if err != nil {
 		return err
@@ -69,7 +69,7 @@ func (c *call) handlePut() error {
 }
 
 func (c *call) handleDelete() error {
-	if err := c.rejectIfDelayedByPause(); err != nil {
+	if err := c.rejectIfDelayedByProcessPause(); err != nil {
 		return err
 	}
 	if c.isConditional() {
@@ -87,7 +87,7 @@ func (c *call) handleTouch() error {
 	case c.ttl == 0:
 		return invalidf("give the new time to live, such as ?ttl=30m")
 	}
-	if err := c.rejectIfDelayedByPause(); err != nil {
+	if err := c.rejectIfDelayedByProcessPause(); err != nil {
 		return err
 	}
 	return c.acknowledgeWrite(toucher.Touch(c.ctx, c.key, c.ttl))

@@ -37,7 +37,7 @@ func (c *call) initContexts() (end context.CancelFunc) {
 		}
 	}
 	c.readClaim.Begin(c.ctx, c.handler.buffered)
-	c.delayedByPause = !c.isGetOrHead() && c.mayBeDelayedByPause()
+	c.delayedByPause = !c.isGetOrHead() && c.mayBeDelayedByProcessPause()
 	return end
 }
 
@@ -46,11 +46,11 @@ func (c *call) isFromHTTPServer() bool { return c.r.Context().Value(http.ServerC
 
 func (c *call) clientMayHalfClose() bool { return c.r.ProtoMajor == 1 && c.isFromHTTPServer() }
 
-// rejectIfDelayedByPause refuses a write that may have been waiting while the process was paused (rule: not-late).
+// rejectIfDelayedByProcessPause refuses a write that may have been waiting while the process was paused (rule: not-late).
 // Its client may have given up long ago, and the write could overwrite a newer value. This check must be the last
 // step before the store is called.
-func (c *call) rejectIfDelayedByPause() error {
-	if !c.delayedByPause && !c.mayBeDelayedByPause() {
+func (c *call) rejectIfDelayedByProcessPause() error {
+	if !c.delayedByPause && !c.mayBeDelayedByProcessPause() {
 		return nil
 	}
 	// Close the connection, because more requests that waited during the process pause may be queued on it.
@@ -58,7 +58,7 @@ func (c *call) rejectIfDelayedByPause() error {
 	return pause.ErrLate
 }
 
-func (c *call) mayBeDelayedByPause() bool {
+func (c *call) mayBeDelayedByProcessPause() bool {
 	if c.conn != nil {
 		return pause.Late(c.conn)
 	}
@@ -75,7 +75,7 @@ type pauseAwareContext struct {
 }
 
 func (c pauseAwareContext) Err() error {
-	if c.call.mayBeDelayedByPause() {
+	if c.call.mayBeDelayedByProcessPause() {
 		c.cancel()
 	}
 	return c.Context.Err()

@@ -74,7 +74,7 @@ func (c *call) handleCounterAdd(m kvstore.Mergeable) error {
 		return invalidf(`say how much to add, as in {"add":1}`)
 	}
 	expiry, err := c.expiryOption()
-	if err = cmp.Or(err, c.rejectIfDelayedByPause()); err != nil {
+	if err = cmp.Or(err, c.rejectIfDelayedByProcessPause()); err != nil {
 		return err
 	}
 	if change.ID == "" {
@@ -121,7 +121,7 @@ func (c *call) handleSetUpdate(m kvstore.Mergeable) error {
 		return err
 	}
 	expiry, err := c.expiryOption()
-	if err = cmp.Or(err, c.rejectIfDelayedByPause()); err != nil {
+	if err = cmp.Or(err, c.rejectIfDelayedByProcessPause()); err != nil {
 		return err
 	}
 	err = m.Set(c.key).Update(c.ctx, convertStrings[string](change.Add), convertStrings[string](change.Remove), c.level, expiry)

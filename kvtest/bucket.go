@@ -160,15 +160,15 @@ func (b *Bucket) Delete(ctx context.Context, name string) error {
 	})
 }
 
-// A nodeBucket is the archive bucket as one simulated process sees it. Writes are delayed while the node is frozen,
+// A nodeViewOfBucket is the archive bucket as one simulated process sees it. Writes are delayed while the node is frozen,
 // and fail once the process has crashed.
-type nodeBucket struct {
+type nodeViewOfBucket struct {
 	kvstore.Bucket
 	node    *Node
 	process *nodeProcess
 }
 
-func (b nodeBucket) runIfAlive(fn func() error) error {
+func (b nodeViewOfBucket) runIfAlive(fn func() error) error {
 	b.process.advanceCrashCountdown()
 	time.Sleep(b.node.remainingFreeze())
 	if b.process.dead.Load() {
@@ -177,11 +177,11 @@ func (b nodeBucket) runIfAlive(fn func() error) error {
 	return fn()
 }
 
-func (b nodeBucket) Put(ctx context.Context, name string, data []byte) error {
+func (b nodeViewOfBucket) Put(ctx context.Context, name string, data []byte) error {
 	return b.runIfAlive(func() error { return b.Bucket.Put(ctx, name, data) })
 }
 
-func (b nodeBucket) Delete(ctx context.Context, name string) error {
+func (b nodeViewOfBucket) Delete(ctx context.Context, name string) error {
 	return b.runIfAlive(func() error { return b.Bucket.Delete(ctx, name) })
 }
 

@@ -20,23 +20,23 @@ var (
 
 // Get reads key.
 func (n *Node) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
-	return n.recorder().Get(ctx, key, opts...)
+	return n.callRecorder().Get(ctx, key, opts...)
 }
 
 // Put stores value under key. Use a distinct value for each write to a key, because Check identifies writes by
 // their values.
 func (n *Node) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
-	return n.recorder().Put(ctx, key, value, opts...)
+	return n.callRecorder().Put(ctx, key, value, opts...)
 }
 
 // Delete deletes key.
 func (n *Node) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
-	return n.recorder().Delete(ctx, key, opts...)
+	return n.callRecorder().Delete(ctx, key, opts...)
 }
 
 // Touch makes the key's value expire ttl from now.
 func (n *Node) Touch(ctx context.Context, key string, ttl time.Duration) error {
-	return n.recorder().Touch(ctx, key, ttl)
+	return n.callRecorder().Touch(ctx, key, ttl)
 }
 
 // Update replaces the key's value with the result of fn, which may be called several times. The history records
@@ -44,18 +44,18 @@ func (n *Node) Touch(ctx context.Context, key string, ttl time.Duration) error {
 func (n *Node) Update(
 	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
 ) (kvstore.Item, error) {
-	return n.recorder().Update(ctx, key, fn, opts...)
+	return n.callRecorder().Update(ctx, key, fn, opts...)
 }
 
 // GetMany reads several keys. Each is recorded in the history as a separate Get.
 func (n *Node) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
-	return n.recorder().GetMany(ctx, keys, opts...)
+	return n.callRecorder().GetMany(ctx, keys, opts...)
 }
 
 // Apply executes the writes of b. Check needs a write's version to verify that the write survived, and a batch
 // returns no versions. Even its successful writes are therefore recorded with an unknown outcome.
 func (n *Node) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
-	return n.recorder().Apply(ctx, b, opts...)
+	return n.callRecorder().Apply(ctx, b, opts...)
 }
 
 // Scan iterates over the keys. It is not recorded in the history.
@@ -66,7 +66,7 @@ func (n *Node) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[k
 	return func(yield func(kvstore.Item, error) bool) { yield(kvstore.Item{}, ErrDown) }
 }
 
-func (n *Node) recorder() recorder { return recorder{c: n.c, node: n} }
+func (n *Node) callRecorder() callRecorder { return callRecorder{c: n.c, node: n} }
 
 // writesAreCausal reports whether the node keeps concurrent versions of a key, instead of letting the last writer
 // win.
@@ -75,19 +75,19 @@ func (n *Node) writesAreCausal() bool {
 	return r != nil && r.String() != kvstore.LastWriterWins.String()
 }
 
-type clientKey struct{}
+type clientContextKey struct{}
 
 // WithClient returns a context whose calls are attributed to the given client in the history.
 func WithClient(ctx context.Context, client int) context.Context {
-	return context.WithValue(ctx, clientKey{}, client)
+	return context.WithValue(ctx, clientContextKey{}, client)
 }
 
-type sessionKey struct{}
+type sessionContextKey struct{}
 
 // WithSession is like kvstore.WithSession, and also makes Check verify that the client's calls with this context
 // never observe an older state. Each client should use only one session.
 func WithSession(ctx context.Context) context.Context {
-	return context.WithValue(kvstore.WithSession(ctx), sessionKey{}, true)
+	return context.WithValue(kvstore.WithSession(ctx), sessionContextKey{}, true)
 }
 
 // callDB runs fn on the node's DB, simulating the client's latency and the node's freezes and crashes.

@@ -59,10 +59,10 @@ type recordingTransport struct {
 // Recorders returns wrappers of cl that record its calls in the history. It returns nil if ctx shows that the
 // current call is already being recorded.
 func (t recordingTransport) Recorders(ctx context.Context, cl *client.Client) (kvstore.KV, kvstore.Mutator) {
-	if ctx == nil || ctx.Value(recordingKey{}) != nil {
+	if ctx == nil || ctx.Value(recordingContextKey{}) != nil {
 		return nil, nil
 	}
-	r := recorder{c: t.c, kv: cl, read: t.read, write: t.write}
+	r := callRecorder{c: t.c, kv: cl, read: t.read, write: t.write}
 	return r, recordingMutator{r}
 }
 

@@ -40,12 +40,12 @@ func (n *Node) simulateDiskOp(op vfs.Op, b *nodeProcess) error {
 func (n *Node) Disk() *vfs.Mem { return n.disk }
 
 // PutDisk replaces the disk of node i, which must be down, for example with an older copy.
-func (c *Cluster) PutDisk(i int, disk *vfs.Mem) {
+func (c *Cluster) PutDisk(i int, replacement *vfs.Mem) {
 	c.T.Helper()
 	n := c.nodes[i]
 	if n.Runs() {
 		c.T.Fatalf("node %d runs: stop or crash it before its disk is replaced", i)
 	}
 	<-n.lastProcess.Load().ended
-	n.disk = disk
+	n.disk = replacement
 }

@@ -21,12 +21,12 @@ func (n *Node) Map(key string) kvstore.Map         { return n.mergeable().Map(ke
 var _ kvstore.Mergeable = (*Node)(nil)
 
 func (n *Node) mergeable() kvstore.Mergeable {
-	return kvstore.MergeableBy(recordingMutator{n.recorder()})
+	return kvstore.MergeableBy(recordingMutator{n.callRecorder()})
 }
 
 // A recordingMutator executes calls on counters, sets and maps, and records the mutations in the history. It omits
 // reads. They return merged values, which Check would report as values that nobody wrote.
-type recordingMutator struct{ r recorder }
+type recordingMutator struct{ r callRecorder }
 
 func (m recordingMutator) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (it kvstore.Item, err error) {
 	op := m.r.newOp(ctx, check.Get, key, kvstore.Call{})
@@ -131,7 +131,7 @@ func (c *Cluster) checkFinalCRDTStates(nodes []*Node, changes []check.CRDTChange
 func (c *Cluster) readFinalState(n *Node, key string) (crdt.State, error) {
 	var it kvstore.Item
 	err := c.retryTransient(func() (err error) {
-		it, err = recordingMutator{n.recorder()}.Get(context.Background(), key, kvstore.All)
+		it, err = recordingMutator{n.callRecorder()}.Get(context.Background(), key, kvstore.All)
 		return err
 	})
 	switch {

@@ -53,7 +53,7 @@ func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 	if c.o.Distance != nil && !isClientLink {
 		f.Delay += c.o.Distance(from.Index, to.Index)
 	}
-	f.Delay += c.tieBreakingDelay(from.Index*len(c.nodes)+to.Index, f.Delay)
+	f.Delay += c.delayForUniqueArrivalTime(from.Index*len(c.nodes)+to.Index, f.Delay)
 	if to.lastProcess.Load().dead.Load() || (isClientLink && to.cutFromClients.Load()) {
 		f.Drop = true
 	}
@@ -61,9 +61,9 @@ func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 	return f
 }
 
-// tieBreakingDelay returns a few nanoseconds of extra delay that keep messages on different links from arriving at
+// delayForUniqueArrivalTime returns a few nanoseconds of extra delay that keep messages on different links from arriving at
 // the same instant, in unpredictable order. With n links, link i delivers only at times equal to i modulo n.
-func (c *Cluster) tieBreakingDelay(link int, delay time.Duration) time.Duration {
+func (c *Cluster) delayForUniqueArrivalTime(link int, delay time.Duration) time.Duration {
 	links := time.Duration(len(c.nodes) * len(c.nodes))
 	at := c.Now() + delay
 	return (time.Duration(link) - at%links + links) % links
@@ -86,16 +86,16 @@ func (c *Cluster) scheduleDelivery(at time.Time, run func()) {
 		return
 	}
 	time.AfterFunc(wait, func() {
-		growStack(0)
+		preallocateGoroutineStack(0)
 		run()
 	})
 }
 
-// growStack grows the goroutine's stack in one step, while it is still cheap to copy. Growing it repeatedly, deep
+// preallocateGoroutineStack grows the goroutine's stack in one step, while it is still cheap to copy. Growing it repeatedly, deep
 // in a handler, takes a tenth of a simulation's time.
 //
 //go:noinline
-func growStack(i int) byte {
+func preallocateGoroutineStack(i int) byte {
 	var frame [9 << 10]byte
 	return frame[i]
 }
@@ -141,6 +141,6 @@ func (c *Cluster) queueingDelay(l transport.Link, bytes int) time.Duration {
 	free := max(c.queues.busyUntil[link.Name], c.Now()) + time.Duration(bytes)*time.Second/time.Duration(link.BytesPerSecond)
 	c.queues.busyUntil[link.Name] = free
 	// With n links, round the delay down to a multiple of n nanoseconds. That preserves the arrival time modulo n,
-	// which tieBreakingDelay makes different for each link so that no two links deliver at the same instant.
+	// which delayForUniqueArrivalTime makes different for each link so that no two links deliver at the same instant.
 	return (free - c.Now()).Truncate(time.Duration(len(c.nodes) * len(c.nodes)))
 }

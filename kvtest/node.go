@@ -57,7 +57,7 @@ type nodeProcess struct {
 	crashed context.Context
 	crash   context.CancelFunc
 	ended   chan struct{} // closed once the process has shut down completely
-	net     trackingTransport
+	net     endpointCapturingTransport
 
 	// stepsUntilCrash counts down to the power failure that CrashAt has scheduled. Zero means that none is
 	// scheduled.
@@ -75,13 +75,13 @@ func (b *nodeProcess) advanceCrashCountdown() {
 	}
 }
 
-// A trackingTransport remembers the endpoint that it opened, so that Crash can close it.
-type trackingTransport struct {
+// A endpointCapturingTransport remembers the endpoint that it opened, so that Crash can close it.
+type endpointCapturingTransport struct {
 	transport.Transport
 	opened transport.Endpoint
 }
 
-func (e *trackingTransport) Open(c transport.Config) (transport.Endpoint, error) {
+func (e *endpointCapturingTransport) Open(c transport.Config) (transport.Endpoint, error) {
 	var err error
 	e.opened, err = e.Transport.Open(c)
 	return e.opened, err
@@ -125,7 +125,7 @@ func (c *Cluster) Restart(i int) {
 	<-n.lastProcess.Load().ended
 	n.boots++
 	n.spare = false
-	b := &nodeProcess{ended: make(chan struct{}), net: trackingTransport{Transport: c.net.Transport(n.name)}}
+	b := &nodeProcess{ended: make(chan struct{}), net: endpointCapturingTransport{Transport: c.net.Transport(n.name)}}
 	b.crashed, b.crash = context.WithCancel(context.Background())
 	n.lastProcess.Store(b)
 	o := &kvstore.Options{
@@ -153,7 +153,7 @@ func (c *Cluster) Restart(i int) {
 	}
 	if o.Archive != nil && o.Archive.Bucket != nil {
 		o.Archive = new(*o.Archive)
-		o.Archive.Bucket = nodeBucket{o.Archive.Bucket, n, b}
+		o.Archive.Bucket = nodeViewOfBucket{o.Archive.Bucket, n, b}
 	}
 	n.conflicts.Store(&o.Conflicts)
 	db, err := kvstore.Open("/node", o)

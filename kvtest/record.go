@@ -20,11 +20,11 @@ import (
 // makes with the same context are not recorded again.
 //
 // The result implements kvstore.Toucher. If kv has no Touch method, Touch fails with ErrInvalid.
-func (c *Cluster) Record(kv kvstore.KV) kvstore.KV { return recorder{c: c, kv: kv} }
+func (c *Cluster) Record(kv kvstore.KV) kvstore.KV { return callRecorder{c: c, kv: kv} }
 
-// A recorder executes calls and adds them to the history. The calls go to the node field if it is set, and to kv
+// A callRecorder executes calls and adds them to the history. The calls go to the node field if it is set, and to kv
 // otherwise.
-type recorder struct {
+type callRecorder struct {
 	c    *Cluster
 	node *Node
 	kv   kvstore.KV
@@ -35,10 +35,10 @@ type recorder struct {
 // noNode is the Op.Node of a call that was not made through a Node.
 const noNode = -1
 
-// recordingKey is the context key that marks a call as already being recorded.
-type recordingKey struct{}
+// recordingContextKey is the context key that marks a call as already being recorded.
+type recordingContextKey struct{}
 
-func (r recorder) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
+func (r callRecorder) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
 	op := r.newOp(ctx, check.Get, key, parseCallOptions(opts))
 	var it kvstore.Item
 	var absent error
@@ -56,7 +56,7 @@ func (r recorder) Get(ctx context.Context, key string, opts ...kvstore.GetOption
 	return it, cmp.Or(err, absent)
 }
 
-func (r recorder) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
+func (r callRecorder) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
 	op := r.newOp(ctx, check.Put, key, parseCallOptions(opts))
 	op.Value = append([]byte(nil), value...)
 	if op.Replaces == nil && !op.Strong && r.writesAreCausal() {
@@ -72,7 +72,7 @@ func (r recorder) Put(ctx context.Context, key string, value []byte, opts ...kvs
 	return v, err
 }
 
-func (r recorder) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
+func (r callRecorder) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
 	op := r.newOp(ctx, check.Delete, key, parseCallOptions(opts))
 	if op.Replaces == nil && !op.Strong && r.writesAreCausal() {
 		// This delete may leave concurrent versions of the key in place, and the caller is not told which. A later
@@ -85,7 +85,7 @@ func (r recorder) Delete(ctx context.Context, key string, opts ...kvstore.Delete
 	return err
 }
 
-func (r recorder) Touch(ctx context.Context, key string, ttl time.Duration) error {
+func (r callRecorder) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	op := r.newOp(ctx, check.Touch, key, kvstore.Call{Level: kvstore.Strong, TTL: ttl})
 	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) error {
 		toucher, ok := kv.(kvstore.Toucher)
@@ -98,7 +98,7 @@ func (r recorder) Touch(ctx context.Context, key string, ttl time.Duration) erro
 	return err
 }
 
-func (r recorder) Update(
+func (r callRecorder) Update(
 	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
 ) (kvstore.Item, error) {
 	op := r.newOp(ctx, check.Put, key, parseCallOptions(opts))
@@ -143,7 +143,7 @@ func (r recorder) Update(
 	return it, err
 }
 
-func (r recorder) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
+func (r callRecorder) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
 	op := r.newOp(ctx, check.Get, "many", parseCallOptions(opts))
 	var items []kvstore.Item
 	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
@@ -163,7 +163,7 @@ func (r recorder) GetMany(ctx context.Context, keys []string, opts ...kvstore.Ge
 	return items, err
 }
 
-func (r recorder) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
+func (r callRecorder) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
 	op := r.newOp(ctx, check.Put, "many", kvstore.Call{})
 	op.Strict = false
 	op.Session = false
@@ -188,7 +188,7 @@ func (r recorder) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.B
 	return err
 }
 
-func (r recorder) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
+func (r callRecorder) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	if r.node != nil {
 		return r.node.Scan(ctx, opts...)
 	}
@@ -202,15 +202,15 @@ func parseCallOptions[Option any](opts []Option) kvstore.Call {
 }
 
 // newOp returns the history entry for a call, filled in with what is known before the call runs.
-func (r recorder) newOp(ctx context.Context, kind check.Kind, key string, call kvstore.Call) pendingOp {
+func (r callRecorder) newOp(ctx context.Context, kind check.Kind, key string, call kvstore.Call) pendingOp {
 	op := pendingOp{Op: Op{Node: noNode, Kind: kind, Key: key, TTL: call.TTL, KeepTTL: call.KeepTTL, IfAbsent: call.IfAbsent}}
 	if r.node != nil {
 		op.Node = r.node.Index
 	}
 	if ctx != nil {
-		op.Client, _ = ctx.Value(clientKey{}).(int)
-		op.Session, _ = ctx.Value(sessionKey{}).(bool)
-		op.nested = ctx.Value(recordingKey{}) != nil
+		op.Client, _ = ctx.Value(clientContextKey{}).(int)
+		op.Session, _ = ctx.Value(sessionContextKey{}).(bool)
+		op.nested = ctx.Value(recordingContextKey{}) != nil
 	}
 	level := cmp.Or(call.Level, r.write)
 	if kind == check.Get {
@@ -230,7 +230,7 @@ func (r recorder) newOp(ctx context.Context, kind check.Kind, key string, call k
 }
 
 // runOp executes a call, and stores its start time, end time and outcome in op.
-func (r recorder) runOp(ctx context.Context, op *pendingOp, fn func(context.Context, kvstore.KV) error) (err error) {
+func (r callRecorder) runOp(ctx context.Context, op *pendingOp, fn func(context.Context, kvstore.KV) error) (err error) {
 	op.Start = r.c.Now()
 	switch {
 	case r.node != nil:
@@ -238,7 +238,7 @@ func (r recorder) runOp(ctx context.Context, op *pendingOp, fn func(context.Cont
 	case ctx == nil:
 		err = fn(ctx, r.kv)
 	default:
-		err = fn(context.WithValue(ctx, recordingKey{}, true), r.kv)
+		err = fn(context.WithValue(ctx, recordingContextKey{}, true), r.kv)
 	}
 	op.End = r.c.Now()
 	op.setOutcome(err)
@@ -249,7 +249,7 @@ func (r recorder) runOp(ctx context.Context, op *pendingOp, fn func(context.Cont
 }
 
 // addToHistory records op, unless it is nested in another call or its key is invalid.
-func (r recorder) addToHistory(op pendingOp, err error) {
+func (r callRecorder) addToHistory(op pendingOp, err error) {
 	if op.nested || op.Key == "" || errors.Is(err, kvstore.ErrKeyTooLarge) {
 		return
 	}
@@ -260,7 +260,7 @@ func (r recorder) addToHistory(op pendingOp, err error) {
 
 // addWriteToHistory records a write. If the write's condition failed, it also records the item that the write
 // found, as a Get.
-func (r recorder) addWriteToHistory(op pendingOp, err error) {
+func (r callRecorder) addWriteToHistory(op pendingOp, err error) {
 	r.addToHistory(op, err)
 	var conflict *kvstore.ConflictError
 	if (op.IfAbsent || op.IfUnchanged != nil) && errors.As(err, &conflict) {
@@ -273,7 +273,7 @@ func (r recorder) addWriteToHistory(op pendingOp, err error) {
 
 // writesAreCausal reports whether the configured conflict resolver makes a write replace only the versions that its
 // author has seen, instead of letting the last writer win.
-func (r recorder) writesAreCausal() bool {
+func (r callRecorder) writesAreCausal() bool {
 	if r.node != nil {
 		return r.node.writesAreCausal()
 	}

@@ -54,8 +54,8 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 	if err != nil {
 		return nil, err
 	}
-	err = c.arrival.enterGate(ctx, kv, name)
-	defer c.arrival.leaveGate()
+	err = c.joinPermit.acquirePermit(ctx, kv, name)
+	defer c.joinPermit.releasePermit()
 	if err != nil {
 		return nil, c.abandonAcquire(ctx, fmt.Errorf("%w while waiting behind other callers", err))
 	}
@@ -111,8 +111,8 @@ func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Durat
 type contender struct {
 	*lockKey
 	queuePosition
-	began   time.Time
-	arrival gateClaim
+	began      time.Time
+	joinPermit queueJoinPermit
 
 	// wasFarFromHead is set if this waiter ever stood far back in the queue. It helps to detect overload: if the
 	// waiter later times out near the head, the queue is moving but is too long.

@@ -10,40 +10,40 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// maxArriving limits how many callers of one KV may be joining a lock's queue at a time. Without it, all callers in
+// maxConcurrentJoins limits how many callers of one KV may be joining a lock's queue at a time. Without it, all callers in
 // a burst would write to the queue's key at once, and delay the write that hands the lock to the next waiter.
-const maxArriving = 32
+const maxConcurrentJoins = 32
 
 // arrivals limits, for each lock, how many callers in this process may be joining its queue at a time.
 var arrivals = struct {
 	sync.Mutex
-	gates map[gateKey]*arrivalGate
-}{gates: map[gateKey]*arrivalGate{}}
+	gates map[queueJoinLimiterKey]*queueJoinLimiter
+}{gates: map[queueJoinLimiterKey]*queueJoinLimiter{}}
 
-type gateKey struct {
+type queueJoinLimiterKey struct {
 	kv   any
 	name string
 }
 
-// An arrivalGate lets at most maxArriving callers join one lock's queue at a time. The first caller bypasses the
+// An queueJoinLimiter lets at most maxConcurrentJoins callers join one lock's queue at a time. The first caller bypasses the
 // semaphore, so that an uncontended lock need not allocate one.
-type arrivalGate struct {
-	key     gateKey
+type queueJoinLimiter struct {
+	key     queueJoinLimiterKey
 	slots   run.Semaphore // nil until a second caller arrives
 	callers int           // guarded by arrivals.Mutex
 }
 
-// A gateClaim is one Acquire call's place at an arrivalGate, which limits how many callers join a lock's queue at
+// A queueJoinPermit is one Acquire call's place at an queueJoinLimiter, which limits how many callers join a lock's queue at
 // once.
-type gateClaim struct {
-	gate    *arrivalGate // nil once the caller has left the gate
+type queueJoinPermit struct {
+	limiter *queueJoinLimiter // nil once the caller has left the gate
 	hasSlot bool
 }
 
-// enterGate waits until the caller may start joining the lock's queue. Callers are admitted in order of arrival, a
-// limited number at a time. The caller must call leaveGate, even after an error.
-func (a *gateClaim) enterGate(ctx context.Context, kv kvstore.KV, name string) error {
-	key := gateKey{bridge.Observed(kv), name}
+// acquirePermit waits until the caller may start joining the lock's queue. Callers are admitted in order of arrival, a
+// limited number at a time. The caller must call releasePermit, even after an error.
+func (a *queueJoinPermit) acquirePermit(ctx context.Context, kv kvstore.KV, name string) error {
+	key := queueJoinLimiterKey{bridge.Observed(kv), name}
 	if v := reflect.ValueOf(key.kv); v.Kind() != reflect.Pointer && !v.Comparable() {
 		// Skip the limit on concurrent callers. It is tracked in a map keyed by KV, and this KV cannot be a map
 		// key.
@@ -53,15 +53,15 @@ func (a *gateClaim) enterGate(ctx context.Context, kv kvstore.KV, name string) e
 	g := arrivals.gates[key]
 	first := g == nil
 	if first {
-		g = &arrivalGate{key: key}
+		g = &queueJoinLimiter{key: key}
 		arrivals.gates[key] = g
 	} else if g.slots == nil {
-		g.slots = run.NewSemaphore(maxArriving - 1)
+		g.slots = run.NewSemaphore(maxConcurrentJoins - 1)
 	}
 	g.callers++
 	arrivals.Unlock()
 
-	a.gate = g
+	a.limiter = g
 	if first {
 		return nil
 	}
@@ -70,14 +70,14 @@ func (a *gateClaim) enterGate(ctx context.Context, kv kvstore.KV, name string) e
 	return err
 }
 
-// leaveGate frees the slot taken by enterGate, so that another caller can start joining the lock's queue. It may be
+// releasePermit frees the slot taken by acquirePermit, so that another caller can start joining the lock's queue. It may be
 // called more than once.
-func (a *gateClaim) leaveGate() {
-	g := a.gate
+func (a *queueJoinPermit) releasePermit() {
+	g := a.limiter
 	if g == nil {
 		return
 	}
-	a.gate = nil
+	a.limiter = nil
 	if a.hasSlot {
 		g.slots.Unlock()
 	}

@@ -57,8 +57,8 @@ func newLockKey(kv kvstore.KV, name string, ttl time.Duration, note []byte) *loc
 // contenderID returns the contender's random ID.
 func (k *lockKey) contenderID() string { return k.valuePrefix[len("lock ") : len(k.valuePrefix)-1] }
 
-// nextUniqueHeaderLine returns the first line for a new value of a lock or queue. No two writes have the same line.
-func (k *lockKey) nextUniqueHeaderLine(token uint64) []byte {
+// nextUniqueValueHeader returns the first line for a new value of a lock or queue. No two writes have the same line.
+func (k *lockKey) nextUniqueValueHeader(token uint64) []byte {
 	const usualNumberBytes = 24
 	line := append(make([]byte, 0, len(k.valuePrefix)+usualNumberBytes), k.valuePrefix...)
 	line = append(strconv.AppendUint(line, token, 10), ' ')
@@ -66,7 +66,7 @@ func (k *lockKey) nextUniqueHeaderLine(token uint64) []byte {
 }
 
 func (k *lockKey) put(ctx context.Context, token uint64, condition kvstore.PutOption) (kvstore.Version, error) {
-	value := k.nextUniqueHeaderLine(token)
+	value := k.nextUniqueValueHeader(token)
 	if k.note != "" {
 		value = append(append(value, '\n'), k.note...)
 	}
@@ -139,7 +139,7 @@ func (k *lockKey) checkKVSupportsConditions(ctx context.Context) error {
 	}
 	probe := k.nameWithSuffix(".lock-probe")
 	never := kvstore.IfUnchanged(kvstore.NewVersion(1))
-	_, put := k.kv.Put(ctx, probe, k.nextUniqueHeaderLine(0), never, kvstore.TTL(k.ttl))
+	_, put := k.kv.Put(ctx, probe, k.nextUniqueValueHeader(0), never, kvstore.TTL(k.ttl))
 	deleted := put
 	if put == nil || errors.Is(put, kvstore.ErrConflict) {
 		deleted = k.kv.Delete(ctx, probe, never)

@@ -41,7 +41,9 @@ type overflowQueue struct {
 	counterRenewedAt time.Time
 }
 
-func (o *overflowQueue) counterName() string { return o.lock.nameWithSuffix(queueSuffix + ".next") }
+func (o *overflowQueue) sequenceCounterKey() string {
+	return o.lock.nameWithSuffix(queueSuffix + ".next")
+}
 
 // queueName returns the key of a segment, or of the front queue.
 func (o *overflowQueue) queueName(index int64) string {
@@ -57,11 +59,11 @@ func (o *overflowQueue) segmentIndex() int64 { return o.sequenceNumber / segment
 // takeSequenceNumber increments the shared counter to get this waiter's sequence number. It returns the segment
 // that the waiter must now join, and the updated counter.
 func (o *overflowQueue) takeSequenceNumber(ctx context.Context) (*queue, kvstore.Item, error) {
-	counter, err := o.updateCounter(ctx, func(next int64) int64 { return next + 1 })
+	counter, err := o.updateSequenceCounter(ctx, func(next int64) int64 { return next + 1 })
 	if err != nil {
 		return nil, counter, err
 	}
-	next, err := decodeCounter(counter)
+	next, err := decodeSequenceCounter(counter)
 	if err != nil {
 		return nil, counter, err
 	}
@@ -74,31 +76,31 @@ func (o *overflowQueue) takeSequenceNumber(ctx context.Context) (*queue, kvstore
 	return segment, counter, nil
 }
 
-// renewCounterIfDue extends the TTL of the counter that numbers a lock's waiters. Otherwise the counter could
+// renewSequenceCounterIfDue extends the TTL of the counter that numbers a lock's waiters. Otherwise the counter could
 // expire during a long wait in which no new waiter increments it.
-func (o *overflowQueue) renewCounterIfDue(ctx context.Context) {
+func (o *overflowQueue) renewSequenceCounterIfDue(ctx context.Context) {
 	if run.Since(o.counterRenewedAt) < counterTTL/3 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	// After an error the renewal is still due, so the next call retries it.
-	_, _ = o.updateCounter(ctx, func(next int64) int64 { return max(next, o.sequenceNumber+1) })
+	_, _ = o.updateSequenceCounter(ctx, func(next int64) int64 { return max(next, o.sequenceNumber+1) })
 }
 
-// readCounter reads the counter that numbers the lock's waiters. If the key is absent, it returns a zero Item and
+// readSequenceCounter reads the counter that numbers the lock's waiters. If the key is absent, it returns a zero Item and
 // no error.
-func (o *overflowQueue) readCounter(ctx context.Context) (kvstore.Item, error) {
-	counter, err := o.lock.kv.Get(ctx, o.counterName(), kvstore.Quorum)
+func (o *overflowQueue) readSequenceCounter(ctx context.Context) (kvstore.Item, error) {
+	counter, err := o.lock.kv.Get(ctx, o.sequenceCounterKey(), kvstore.Quorum)
 	if errors.Is(err, kvstore.ErrNotFound) {
 		return kvstore.Item{}, nil
 	}
 	return counter, err
 }
 
-func (o *overflowQueue) updateCounter(ctx context.Context, change func(next int64) int64) (kvstore.Item, error) {
-	counter, err := o.lock.kv.Update(ctx, o.counterName(), func(it kvstore.Item) ([]byte, error) {
-		next, err := decodeCounter(it)
+func (o *overflowQueue) updateSequenceCounter(ctx context.Context, change func(next int64) int64) (kvstore.Item, error) {
+	counter, err := o.lock.kv.Update(ctx, o.sequenceCounterKey(), func(it kvstore.Item) ([]byte, error) {
+		next, err := decodeSequenceCounter(it)
 		if err != nil {
 			return nil, err
 		}
@@ -110,10 +112,10 @@ func (o *overflowQueue) updateCounter(ctx context.Context, change func(next int6
 	return counter, err
 }
 
-// deleteCounterIfIdle deletes the overflow queue's sequence counter if that queue has no waiters left. New callers
+// deleteSequenceCounterIfIdle deletes the overflow queue's sequence counter if that queue has no waiters left. New callers
 // then join the front queue again. It returns false if it finds waiters.
-func (o *overflowQueue) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
-	next, _ := decodeCounter(counter) // An invalid counter is treated as absent.
+func (o *overflowQueue) deleteSequenceCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
+	next, _ := decodeSequenceCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
 		return true
 	}
@@ -122,7 +124,7 @@ func (o *overflowQueue) deleteCounterIfIdle(ctx context.Context, counter kvstore
 		return false
 	}
 	if err == nil {
-		err = o.lock.kv.Delete(ctx, o.counterName(), kvstore.IfUnchanged(counter.Version))
+		err = o.lock.kv.Delete(ctx, o.sequenceCounterKey(), kvstore.IfUnchanged(counter.Version))
 	}
 	newer, _ := conflictingItem(err)
 	return !newer.Found()
@@ -154,8 +156,8 @@ func (o *overflowQueue) findLastQueueSegment(ctx context.Context, low, high int6
 
 var errNotACounter = errors.New("lock: the key of the queue's counter has another value")
 
-// decodeCounter returns the next waiter's sequence number, which is 0 if there is no counter.
-func decodeCounter(it kvstore.Item) (int64, error) {
+// decodeSequenceCounter returns the next waiter's sequence number, which is 0 if there is no counter.
+func decodeSequenceCounter(it kvstore.Item) (int64, error) {
 	if !it.Found() {
 		return 0, nil
 	}

@@ -86,12 +86,12 @@ func (c *contender) findQueueAhead(ctx context.Context, minQueueIndex int64) (fo
 	ctx, cancel := context.WithTimeout(ctx, maxQueueTTL/2)
 	defer cancel()
 	index, it, err := c.overflow.findLastQueueSegment(ctx, minQueueIndex, c.overflow.segmentIndex()-1)
-	return c.recordQueueAhead(index, it), err
+	return c.rememberQueueIfAhead(index, it), err
 }
 
-// recordQueueAhead reports whether a stored queue lists waiters whose turn comes before this contender's. If so, it
+// rememberQueueIfAhead reports whether a stored queue lists waiters whose turn comes before this contender's. If so, it
 // saves the queue's state in c.queueAhead.
-func (c *contender) recordQueueAhead(index int64, it kvstore.Item) (hasEarlierWaiters bool) {
+func (c *contender) rememberQueueIfAhead(index int64, it kvstore.Item) (hasEarlierWaiters bool) {
 	p := precedingQueue{queueFlags: decodeFlags(it), index: index, expires: it.Expires}
 	entries, _ := decodeQueue(it) // An invalid queue is treated as empty.
 	p.waiters = len(entries)
@@ -118,7 +118,7 @@ func (c *contender) watchQueueAhead(ctx context.Context) (drained bool) {
 	index := c.queueAhead.index
 	exists := true
 	seen := c.watchWhile(ctx, c.overflow.queueName(index), func(it kvstore.Item) bool {
-		exists = c.recordQueueAhead(index, it)
+		exists = c.rememberQueueIfAhead(index, it)
 		return exists && !c.suspectsDeadWaiters() && !c.shouldInheritOverloadFlag()
 	})
 	if seen == conditionUnknown {

@@ -327,7 +327,7 @@ func (q *queue) update(ctx context.Context, renewTTL bool, change func(kvstore.I
 
 // encode returns the queue's value. The value is unique, since its header contains the writer's ID and write count.
 func (q *queue) encode(entries []queueEntry) []byte {
-	value := append([]byte(queueHeader), q.lock.nextUniqueHeaderLine(0)...)
+	value := append([]byte(queueHeader), q.lock.nextUniqueValueHeader(0)...)
 	if q.serving {
 		value = append(value, servingFlag...)
 	}

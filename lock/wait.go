@@ -25,7 +25,7 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 		if c.isInOverflowSegment() || (!q.full && !q.needsJoinOrRenewal()) {
 			// A process limits how many of its callers join the queue at once. This waiter has its position, so let
 			// the next caller proceed.
-			c.arrival.leaveGate()
+			c.joinPermit.releasePermit()
 		}
 		switch {
 		case q.full:

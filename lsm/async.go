@@ -23,7 +23,7 @@ const asyncBatchDelay = 2*time.Millisecond + 13*time.Nanosecond
 func (t *Tree) applyAsync(batch []Record, w *writeWaiter) error {
 	for {
 		if t.logBlocked.Load() {
-			return t.logFullError()
+			return t.walFullError()
 		}
 		err := t.appendAsync(batch)
 		if !errors.Is(err, ErrOverloaded) {
@@ -109,12 +109,12 @@ func (t *Tree) awaitAsyncCommitGroup(linger *time.Timer) {
 // or memory run out, it waits and retries. Any other error makes the tree read-only, since the group contains
 // acknowledged writes.
 func (t *Tree) commitAsync() (committed bool) {
-	err := t.retryWhileDiskFull(&wal.Group{}, t.prepareAsyncCommit)
+	err := t.retryWhileDiskFull(&wal.CommitGroup{}, t.prepareAsyncCommit)
 	g := t.takeCommitGroup()
 	committed = len(g.Entries) > 0
 	attempted := err == nil
 	if attempted {
-		t.applyEntriesToMemtable(g, isFromSubmit)
+		t.applyEntriesToMemtable(g, isQueuedBySubmit)
 		completeMatchingEntries(g, requestsNoSync, nil)
 		err = t.retryWhileDiskFull(&g, func() error { return t.persistGroup(g) })
 	}
@@ -130,9 +130,9 @@ func (t *Tree) commitAsync() (committed bool) {
 	return committed
 }
 
-// isFromSubmit reports whether a WAL entry was queued by Tree.Submit. Such an entry is not in the memtable yet, and
+// isQueuedBySubmit reports whether a WAL entry was queued by Tree.Submit. Such an entry is not in the memtable yet, and
 // can be inserted without waiting for a sync.
-func isFromSubmit(e *wal.Entry) bool { return !e.Sync && !e.Applied }
+func isQueuedBySubmit(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 
 // prepareAsyncCommit runs before a WAL write under an asynchronous sync policy. It rotates the memtable if
 // necessary, and reserves disk space to flush the largest memtable. The records about to be logged need no extra
@@ -160,7 +160,7 @@ func (t *Tree) prepareAsyncCommit() error {
 
 // syncIfDue syncs the WAL if an entry of g requests it or the SyncEvery timer has fired. It starts the timer if
 // unsynced data remains.
-func (t *Tree) syncIfDue(g wal.Group) error {
+func (t *Tree) syncIfDue(g wal.CommitGroup) error {
 	asked := slices.ContainsFunc(g.Entries, func(e wal.Entry) bool { return e.Sync })
 	expired := t.sync.due.Swap(false)
 	if expired {
@@ -184,7 +184,7 @@ func (t *Tree) syncIfDue(g wal.Group) error {
 //
 // Once Close has begun, it makes one last attempt. That may succeed, because a closing tree needs no space for a
 // new WAL segment or for future flushes.
-func (t *Tree) retryWhileDiskFull(g *wal.Group, step func() error) error {
+func (t *Tree) retryWhileDiskFull(g *wal.CommitGroup, step func() error) error {
 	for {
 		lastTry := t.closing.Load()
 		err := step()
@@ -204,10 +204,10 @@ func (t *Tree) retryWhileDiskFull(g *wal.Group, step func() error) error {
 
 // waitForSpace blocks until space may be available again. It first fails all unacknowledged writes and removes them
 // from g and from the WAL buffer. Acknowledged writes stay.
-func (t *Tree) waitForSpace(g *wal.Group, cause error) {
-	t.syncBeforeWait()
+func (t *Tree) waitForSpace(g *wal.CommitGroup, cause error) {
+	t.syncWALBeforeBlocking()
 	for _, e := range append(g.DropUnacknowledged(), t.queue.DropUnacknowledged()...) {
-		completeEntry(&e, t.logFullError())
+		completeEntry(&e, t.walFullError())
 	}
 	// Wake the writers that wait for buffer space, so that they fail instead of hanging. Do so on every call,
 	// because a writer may have started to wait just after the previous wakeup.
@@ -226,9 +226,9 @@ func (t *Tree) waitForSpace(g *wal.Group, cause error) {
 	}
 }
 
-// syncBeforeWait syncs the WAL under SyncEvery before logLoop blocks, since the wait may outlast the sync interval.
+// syncWALBeforeBlocking syncs the WAL under SyncEvery before logLoop blocks, since the wait may outlast the sync interval.
 // The WAL writer remembers any error and reports it on its next use.
-func (t *Tree) syncBeforeWait() {
+func (t *Tree) syncWALBeforeBlocking() {
 	if t.sync.timer != nil {
 		_ = t.log.Sync()
 	}

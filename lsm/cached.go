@@ -85,8 +85,8 @@ func (t *Tree) editAndInvalidateCache(s cacheInvalidationSet, edit func() error)
 		return edit()
 	}
 	if defences.FillHold {
-		t.cache.BlockFills()
-		defer t.cache.UnblockFills()
+		t.cache.SuspendFills()
+		defer t.cache.ResumeFills()
 	}
 	if s.lo <= s.hi {
 		t.cache.EvictRange(s.lo, s.hi)
@@ -112,7 +112,7 @@ func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool
 		// Skip the cache. It only saves table reads, and no table can change this result.
 		return false
 	}
-	r, ok := t.cache.GetWithKnownValue(token, key, l.copied[:0], l.r.Value)
+	r, ok := t.cache.GetWithoutCopyIfEqual(token, key, l.copied[:0], l.r.Value)
 	if !ok {
 		return false
 	}
@@ -224,8 +224,8 @@ func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot i
 	}
 }
 
-// readBitIndex returns the position of a token in m.readBits.
-func (m *memTable) readBitIndex(token uint64) uint64 { return token >> 32 * m.numReadBits >> 32 }
+// indexInReadBitmap returns the position of a token in m.readBits.
+func (m *memTable) indexInReadBitmap(token uint64) uint64 { return token >> 32 * m.numReadBits >> 32 }
 
 // markTokenRead marks token as read in the memtable's bitmap, so that the flush can put its record into the cache.
 func (m *memTable) markTokenRead(token uint64) {
@@ -233,7 +233,7 @@ func (m *memTable) markTokenRead(token uint64) {
 		read := base.NewBits(m.numReadBits)
 		m.readBits.CompareAndSwap(nil, &read)
 	}
-	m.readBits.Load().Add(m.readBitIndex(token))
+	m.readBits.Load().Add(m.indexInReadBitmap(token))
 }
 
 // shouldCacheWholeMemtable reports whether the flush of m should cache all of its records. It should if many of
@@ -241,7 +241,7 @@ func (m *memTable) markTokenRead(token uint64) {
 func (t *Tree) shouldCacheWholeMemtable(m *memTable, view *memtable.View, read *base.Bits) bool {
 	n := 0
 	for i := range view.Len() {
-		if read.Has(m.readBitIndex(view.Token(i))) {
+		if read.Has(m.indexInReadBitmap(view.Token(i))) {
 			n++
 		}
 	}
@@ -259,10 +259,10 @@ func (t *Tree) cacheFlushedRecords(m *memTable, view *memtable.View) (paused tim
 		return 0
 	}
 	var l lookup
-	began := t.elapsed()
+	began := t.timeSinceOpen()
 	all := t.shouldCacheWholeMemtable(m, view, read)
 	for i, n := 0, 0; i < view.Len(); i++ {
-		if !all && !read.Has(m.readBitIndex(view.Token(i))) {
+		if !all && !read.Has(m.indexInReadBitmap(view.Token(i))) {
 			continue
 		}
 		n++

@@ -108,11 +108,11 @@ func (c *dirChecker) run() error {
 	for _, d := range state.Damaged {
 		c.report.Damaged = append(c.report.Damaged, damagedRange(d))
 	}
-	if err := c.findColdOrphans(state); err != nil {
+	if err := c.findOrphanFilesInColdDir(state); err != nil {
 		return err
 	}
 	var logs []uint64
-	coldByFile := state.ColdByFile()
+	coldByFile := state.IsColdByTableID()
 	for _, name := range names {
 		if n, ok := base.ParseTableName(name); ok {
 			if cold, live := coldByFile[n]; !live || cold {
@@ -138,9 +138,9 @@ func (c *dirChecker) run() error {
 	return c.checkLog(expectedLogBounds(state, names), logs)
 }
 
-// findColdOrphans adds to the report any leftover table files on the cold (slower) volume. A file is left over if
+// findOrphanFilesInColdDir adds to the report any leftover table files on the cold (slower) volume. A file is left over if
 // the manifest does not place it on that volume.
-func (c *dirChecker) findColdOrphans(state *manifest.State) error {
+func (c *dirChecker) findOrphanFilesInColdDir(state *manifest.State) error {
 	needed := slices.ContainsFunc(state.Tables, func(m manifest.Table) bool { return m.Cold })
 	if c.coldRoot == "" {
 		if needed {
@@ -153,7 +153,7 @@ func (c *dirChecker) findColdOrphans(state *manifest.State) error {
 	if err != nil && (needed || !errors.Is(err, fs.ErrNotExist)) {
 		return fmt.Errorf("lsm: listing the cold directory: %w", err)
 	}
-	coldByFile := state.ColdByFile()
+	coldByFile := state.IsColdByTableID()
 	for _, name := range names {
 		if n, ok := base.ParseTableName(name); ok {
 			if !coldByFile[n] {

@@ -52,10 +52,10 @@ func (t *Tree) Backup(ctx context.Context, dir string) error {
 	return t.checkpoint(ctx, dir, t.copyTable)
 }
 
-// A placeTableFunc links or copies table f to the given path. It syncs the file's contents, but not its directory.
-type placeTableFunc func(ctx context.Context, f *tableFile, name string) error
+// A linkOrCopyTableFunc links or copies table f to the given path. It syncs the file's contents, but not its directory.
+type linkOrCopyTableFunc func(ctx context.Context, f *tableFile, name string) error
 
-func (t *Tree) checkpoint(ctx context.Context, dir string, placeTable placeTableFunc) error {
+func (t *Tree) checkpoint(ctx context.Context, dir string, placeTable linkOrCopyTableFunc) error {
 	if !t.tryBlockClose() {
 		return ErrClosed
 	}
@@ -126,7 +126,7 @@ func (t *Tree) pinCurrentTables() (*manifest.State, []*tableFile) {
 // writeCheckpoint writes a checkpoint into dir. It durably creates a temporary checkpoint file first and renames
 // that file last, so that Open can recognize an interrupted checkpoint.
 func (t *Tree) writeCheckpoint(
-	ctx context.Context, dir string, state *manifest.State, files []*tableFile, placeTable placeTableFunc,
+	ctx context.Context, dir string, state *manifest.State, files []*tableFile, placeTable linkOrCopyTableFunc,
 ) error {
 	fsys := t.o.FS
 	tmp := path.Join(dir, base.CheckpointTmpName)
@@ -281,7 +281,7 @@ func (r *recovery) restoreCheckpoint(identity [16]byte) error {
 	if len(r.logs) > 0 {
 		return base.Corrupt(path.Join(t.dir, base.LogName(r.logs[0])), 0, "no log beside a checkpoint", "a log segment")
 	}
-	coldByFile := state.ColdByFile()
+	coldByFile := state.IsColdByTableID()
 	for _, n := range r.tables {
 		if _, ok := coldByFile[n]; !ok {
 			return base.Corrupt(path.Join(t.dir, base.TableName(n)), 0, "a table of the checkpoint", "one that it does not name")

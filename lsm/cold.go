@@ -279,7 +279,7 @@ func (t *Tree) compactionPickOptions(availableBytes int64) compaction.PickOption
 	if t.writesBottomLevelToColdDir() {
 		return compaction.PickOptions{Cold: true}
 	}
-	return compaction.PickOptions{SlackBytes: t.upperLevelAllowanceBytes(availableBytes), NoBottoms: t.coldState.unreachable.Load()}
+	return compaction.PickOptions{SlackBytes: t.toleratedUpperLevelBytes(availableBytes), NoBottoms: t.coldState.unreachable.Load()}
 }
 
 // checkColdDir returns errColdGone and marks the volume unreachable if the cold directory cannot be listed.

@@ -17,7 +17,7 @@ import (
 // The write-ahead log (WAL) commits batches in groups, so that one write and one sync serve all writers that
 // arrived since the previous group. The sync policy decides the order of the steps:
 //
-//	SyncAlways             write, sync, publish in the memtable, complete    commitSynced
+//	SyncAlways             write, sync, publish in the memtable, complete    commitWithSync
 //	SyncEvery, SyncNever   publish, complete, write, sync when that is due   commitAsync, in async.go
 //
 // The functions in this file run on logLoop, or on a lone writer that commits in its place (see commitAsLeader).
@@ -106,15 +106,15 @@ func (t *Tree) commitNext() (committed bool) {
 	if t.o.Sync.async {
 		committed = t.commitAsync()
 	} else {
-		committed = t.commitSynced()
+		committed = t.commitWithSync()
 	}
-	t.publishActiveLogBytes()
+	t.updateMemtableWALSize()
 	return committed
 }
 
-// commitSynced commits the next group under SyncAlways. No record is visible or acknowledged before it is durable,
+// commitWithSync commits the next group under SyncAlways. No record is visible or acknowledged before it is durable,
 // so a group that does not fit on the volume can simply be refused.
-func (t *Tree) commitSynced() (committed bool) {
+func (t *Tree) commitWithSync() (committed bool) {
 	err := t.prepareMemtableForCommit()
 	g := t.takeCommitGroup()
 	if err == nil {
@@ -153,7 +153,7 @@ func (t *Tree) prepareMemtableForCommit() error {
 }
 
 // takeCommitGroup takes all submitted batches from the queue. The commit group is valid until the next call.
-func (t *Tree) takeCommitGroup() wal.Group {
+func (t *Tree) takeCommitGroup() wal.CommitGroup {
 	g := t.queue.TakeGroup()
 	t.severalWriters = len(g.Entries) > 1
 	return g
@@ -161,7 +161,7 @@ func (t *Tree) takeCommitGroup() wal.Group {
 
 // growFlushReserveForCommit reserves enough disk space to flush the memtable after commit group g is added to it. A
 // lack of space is not an error if g has only deletes and system records, since those are needed to free space.
-func (t *Tree) growFlushReserveForCommit(g *wal.Group) error {
+func (t *Tree) growFlushReserveForCommit(g *wal.CommitGroup) error {
 	err := t.ensureFlushReserveFor(t.activeMemtableSize() + int64(len(g.Bytes)))
 	if err == nil || t.space.refusingPuts.Load() {
 		// On a nearly full volume, commit even if no disk space could be reserved. New puts are already being
@@ -175,7 +175,7 @@ func (t *Tree) growFlushReserveForCommit(g *wal.Group) error {
 	return nil
 }
 
-func storesUserValue(g *wal.Group) bool {
+func storesUserValue(g *wal.CommitGroup) bool {
 	for i := range g.Entries {
 		batch := g.Entries[i].Batch
 		for j := range batch {
@@ -189,18 +189,18 @@ func storesUserValue(g *wal.Group) bool {
 
 // activeMemtableSize returns the size of the active memtable, including everything logged so far.
 func (t *Tree) activeMemtableSize() int64 {
-	t.publishActiveLogBytes()
+	t.updateMemtableWALSize()
 	return t.active.Load().size()
 }
 
-// publishActiveLogBytes publishes the WAL size of the active memtable for other goroutines, which must not access t.log.
-func (t *Tree) publishActiveLogBytes() {
+// updateMemtableWALSize publishes the WAL size of the active memtable for other goroutines, which must not access t.log.
+func (t *Tree) updateMemtableWALSize() {
 	m := t.active.Load()
-	m.logBytes.Store(m.earlierLogBytes + t.log.Bytes())
+	m.logBytes.Store(m.earlierLogBytes + t.log.CurrentSegmentBytes())
 }
 
 // persistGroup writes the commit group, and syncs the log if the policy or one of the entries asks for that.
-func (t *Tree) persistGroup(g wal.Group) error {
+func (t *Tree) persistGroup(g wal.CommitGroup) error {
 	if len(g.Bytes) > wal.GroupHeaderBytes {
 		if err := t.writeGroup(g); err != nil {
 			return err
@@ -214,7 +214,7 @@ func (t *Tree) persistGroup(g wal.Group) error {
 
 // writeGroup writes a non-empty commit group to the WAL. On a full volume it borrows from the disk space reserved
 // for compactions, and then from the space reserved for flushes.
-func (t *Tree) writeGroup(g wal.Group) error {
+func (t *Tree) writeGroup(g wal.CommitGroup) error {
 	err := t.appendToLog(g.Bytes)
 	if errors.Is(err, ErrNoSpace) {
 		lent := t.releasePartOfHeadroom()
@@ -257,7 +257,7 @@ func (t *Tree) appendToLog(group []byte) error {
 			return err
 		}
 	}
-	before := t.log.Bytes()
+	before := t.log.CurrentSegmentBytes()
 	if err := t.rotateLog(group); err != nil {
 		if t.log.Err() != nil {
 			return err
@@ -306,7 +306,7 @@ func matchAllEntries(*wal.Entry) bool { return true }
 
 // applyDurableEntriesToMemtable is applyEntriesToMemtable for entries that must already be durable. Builds with
 // invariants check that they are.
-func (t *Tree) applyDurableEntriesToMemtable(g wal.Group, chosen func(*wal.Entry) bool) {
+func (t *Tree) applyDurableEntriesToMemtable(g wal.CommitGroup, chosen func(*wal.Entry) bool) {
 	if invariants.Enabled {
 		t.checkDurable(g, chosen)
 	}
@@ -316,7 +316,7 @@ func (t *Tree) applyDurableEntriesToMemtable(g wal.Group, chosen func(*wal.Entry
 // applyEntriesToMemtable merges the records of the chosen entries into the active memtable, in order. If a stored
 // write may supersede a record, it reports that write in the record's Newer field. It reads keys and values from
 // the WAL buffer, since a caller of Submit may have reused its own buffers.
-func (t *Tree) applyEntriesToMemtable(g wal.Group, chosen func(*wal.Entry) bool) {
+func (t *Tree) applyEntriesToMemtable(g wal.CommitGroup, chosen func(*wal.Entry) bool) {
 	// Avoid decoding trailing entries that need not be applied. Such entries are common under an asynchronous sync
 	// policy, where writers usually insert their records into the memtable themselves.
 	entries := g.Entries
@@ -362,7 +362,7 @@ func (t *Tree) prefetchEntries(v *version, entries []wal.Entry, chosen func(*wal
 
 // completeCommitGroup reports err to all writers of g that still wait. ApplySync callers come last, because that call
 // guarantees that all earlier batches have completed when it returns.
-func (t *Tree) completeCommitGroup(g wal.Group, err error) {
+func (t *Tree) completeCommitGroup(g wal.CommitGroup, err error) {
 	completeMatchingEntries(g, requestsNoSync, err)
 	completeMatchingEntries(g, requestsSync, err)
 	if t.o.GroupDone != nil && len(g.Entries) > 0 {
@@ -378,7 +378,7 @@ func (t *Tree) completeRemainingWrites(err error) {
 	completeMatchingEntries(t.queue.LastTakenGroup(), matchAllEntries, err)
 }
 
-func completeMatchingEntries(g wal.Group, chosen func(*wal.Entry) bool, err error) {
+func completeMatchingEntries(g wal.CommitGroup, chosen func(*wal.Entry) bool, err error) {
 	for i := range g.Entries {
 		if chosen(&g.Entries[i]) {
 			completeEntry(&g.Entries[i], err)

@@ -62,14 +62,14 @@ func (t *Tree) compactLoop() {
 			t.reportShortage("compaction", err)
 			// Sleep before retrying. Waiting on compactSignal would spin, because the failed attempt has itself
 			// signalled that channel.
-			t.pause(retryAfter)
+			t.sleepUnlessStopping(retryAfter)
 			continue
 		case errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone):
 			t.o.Logger.Debug("lsm: a compaction is deferred", "error", err)
 			retry.Reset(retryAfter)
 		case errors.Is(err, base.ErrUnreadable):
 			t.o.Logger.Debug("lsm: a compaction is deferred", "error", err)
-			t.pause(retryAfter)
+			t.sleepUnlessStopping(retryAfter)
 			continue
 		case again:
 			continue
@@ -241,7 +241,7 @@ func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 func (t *Tree) updateCompactionBacklog(runsBySlice [][]compaction.Run, c compaction.PickOptions) {
 	due := compaction.BacklogBytes(runsBySlice, c)
 	t.pacing.pending.Store(int64(due))
-	t.pacing.waiting.update(t.elapsed(), t.stats.readBytes.Load(), due)
+	t.pacing.waiting.update(t.timeSinceOpen(), t.stats.readBytes.Load(), due)
 	// Start throttling writers about one flush after a compaction becomes due.
 	c.SlackBytes = uint64(2*t.o.MemtableBytes) + c.SlackBytes/2
 	if c.Cold {
@@ -262,9 +262,9 @@ func (t *Tree) spaceForCompaction() int64 {
 	return free - t.pacing.reading.Load()
 }
 
-// upperLevelAllowanceBytes returns how many bytes a small tree may hold above its bottom level before they are compacted
+// toleratedUpperLevelBytes returns how many bytes a small tree may hold above its bottom level before they are compacted
 // into it. The result is the size of two memtables, or less if disk space is short.
-func (t *Tree) upperLevelAllowanceBytes(availableBytes int64) uint64 {
+func (t *Tree) toleratedUpperLevelBytes(availableBytes int64) uint64 {
 	return uint64(min(2*t.o.MemtableBytes, max(availableBytes/8, 0)))
 }
 
@@ -483,7 +483,7 @@ func (t *Tree) compact(j *compactionJob) error {
 	}
 	t.stats.readBytes.Add(j.inputBytes())
 	i := CompactionInfo{Slice: j.slice, Runs: len(inputs), Level: int(j.level), ReadBytes: j.inputBytes()}
-	began := t.elapsed()
+	began := t.timeSinceOpen()
 	before := t.tableGCHorizons(j.runs)
 	m := t.newMerger(cursors)
 	out := runWriter{t: t, level: j.level, cold: j.cold, bytes: j.runBytes(), slice: j.slice, run: j.targetRun}
@@ -527,7 +527,7 @@ func (t *Tree) compact(j *compactionJob) error {
 	}
 	t.stats.compactions.Add(1)
 	i.Tables = len(result)
-	i.Took = t.elapsed() - began
+	i.Took = t.timeSinceOpen() - began
 	notifyListener(t.o.Logger, t.o.Events.Compacted, i)
 	wake(t.flushSignal)
 	return nil

@@ -43,7 +43,7 @@ func damagedRange(d manifest.DamagedSpan) Range {
 	return Range{File: d.File, Lo: d.Lo, Hi: d.Hi, MaxDot: d.MaxDot}
 }
 
-func (r Range) fileSpan() manifest.FileSpan {
+func (r Range) toManifestSpan() manifest.FileSpan {
 	return manifest.FileSpan{File: r.File, Span: base.Span{Lo: r.Lo, Hi: r.Hi}}
 }
 
@@ -75,7 +75,7 @@ func (t *Tree) Healed(ranges ...Range) error {
 		if r.Lo > r.Hi {
 			return fmt.Errorf("%w: a range of tokens from %016x to %016x", ErrInvalid, r.Lo, r.Hi)
 		}
-		e.ClearDamage = append(e.ClearDamage, r.fileSpan())
+		e.ClearDamage = append(e.ClearDamage, r.toManifestSpan())
 	}
 	if !t.tryBlockClose() {
 		return ErrClosed
@@ -179,7 +179,7 @@ func (f *tableFile) scheduleReread(err error) {
 	}
 	f.t.o.Logger.Warn("lsm: a table cannot be read; it will be read again", "in", rereadDelay, "error", err)
 	f.t.mu.Lock()
-	f.t.mu.unreadable = append(f.t.mu.unreadable, unreadableTable{f, f.t.elapsed() + rereadDelay})
+	f.t.mu.unreadable = append(f.t.mu.unreadable, unreadableTable{f, f.t.timeSinceOpen() + rereadDelay})
 	f.t.mu.Unlock()
 	wake(f.t.maintenanceSignal)
 }
@@ -192,11 +192,11 @@ func (t *Tree) rereadUnreadableTables() (wait time.Duration) {
 	t.mu.unreadable = nil
 	t.mu.Unlock()
 	for _, s := range sick {
-		if s.due <= t.elapsed() && !s.f.reread() {
+		if s.due <= t.timeSinceOpen() && !s.f.verifyAfterIOError() {
 			continue
 		}
-		s.due = max(s.due, t.elapsed()+retryAfter)
-		if rest := s.due - t.elapsed(); wait == 0 || rest < wait {
+		s.due = max(s.due, t.timeSinceOpen()+retryAfter)
+		if rest := s.due - t.timeSinceOpen(); wait == 0 || rest < wait {
 			wait = rest
 		}
 		t.mu.Lock()
@@ -206,9 +206,9 @@ func (t *Tree) rereadUnreadableTables() (wait time.Duration) {
 	return wait
 }
 
-// reread verifies all of f after an earlier I/O error, and marks it corrupt if it is still unreadable. It returns
+// verifyAfterIOError verifies all of f after an earlier I/O error, and marks it corrupt if it is still unreadable. It returns
 // true if the check must be repeated later because the whole volume is unreachable.
-func (f *tableFile) reread() bool {
+func (f *tableFile) verifyAfterIOError() bool {
 	live := f.t.pinTable(f.ID)
 	if live == nil {
 		return false // A compaction has removed the table.

@@ -27,7 +27,7 @@ func (t *Tree) DropRange(lo, hi uint64) error {
 // DropRanges is like DropRange for up to 32,768 ranges, at about the cost of a single range. It drops all of them
 // or none. It returns ErrInvalid if there are more, or if they are not ascending and disjoint.
 func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
-	set, err := collectSpans(spans)
+	set, err := validateAndMergeSpans(spans)
 	if err != nil {
 		return err
 	}
@@ -57,8 +57,8 @@ func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
 	return t.editAndInvalidateCache(gone, func() error { return t.commitEditLocked(d.edit, d.applyTo) })
 }
 
-// collectSpans validates the ranges passed to DropRanges and merges adjacent ones.
-func collectSpans(spans iter.Seq2[uint64, uint64]) (base.Spans, error) {
+// validateAndMergeSpans validates the ranges passed to DropRanges and merges adjacent ones.
+func validateAndMergeSpans(spans iter.Seq2[uint64, uint64]) (base.Spans, error) {
 	var all []base.Span
 	for lo, hi := range spans {
 		switch n := len(all); {
@@ -223,7 +223,7 @@ func (t *Tree) bestTableToTrim(v *version, fits func(bytes, freedBytes int64) bo
 // cache stays valid.
 func (t *Tree) trimTable(j *compactionJob) error {
 	f := j.table
-	began := t.elapsed()
+	began := t.timeSinceOpen()
 	t.stats.readBytes.Add(f.Bytes)
 	m := t.newMerger([]cursor{&runCursor{v: j.v, files: []*tableFile{f}, hi: math.MaxUint64}})
 	out := runWriter{t: t, level: j.level, cold: j.cold, bytes: j.runs[0].bytes, slice: j.slice, run: f.Run}
@@ -247,7 +247,7 @@ func (t *Tree) trimTable(j *compactionJob) error {
 	}
 	t.stats.compactedBytes.Add(i.WrittenBytes)
 	t.stats.compactions.Add(1)
-	i.Took = t.elapsed() - began
+	i.Took = t.timeSinceOpen() - began
 	notifyListener(t.o.Logger, t.o.Events.Compacted, i)
 	wake(t.flushSignal)
 	return nil

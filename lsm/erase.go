@@ -51,17 +51,17 @@ func (t *Tree) Erase(ctx context.Context, o EraseOptions) error {
 			// them up, and so delay writers.
 			return 0
 		}
-		return t.backgroundPause(worked)
+		return t.backgroundPauseDuration(worked)
 	})
 	firstNewSegment, err := e.replaceLog()
 	if err != nil {
 		return err
 	}
 	for slice := range 1 << (64 - t.sliceShift) {
-		if err := e.rewriteSlice(slice); err != nil {
+		if err := e.rewriteKeyspaceSlice(slice); err != nil {
 			return err
 		}
-		if err := e.trimSlice(slice); err != nil {
+		if err := e.eraseDroppedRanges(slice); err != nil {
 			return err
 		}
 	}
@@ -97,16 +97,16 @@ func (e *erasure) replaceLog() (first uint64, err error) {
 	if err := t.flushAndReleaseLog(); err != nil {
 		return 0, err
 	}
-	first, err = t.log.RetireSegments()
+	first, err = t.log.StopRecyclingOldSegments()
 	for err == nil && t.manifest.State().LogFrom < first {
 		err = t.flushAll(&rotationRequest{lowPriority: true, force: true})
 	}
 	return first, err
 }
 
-// rewriteSlice merges all runs of a keyspace slice, chunk by chunk in token order. Finished chunks are never
+// rewriteKeyspaceSlice merges all runs of a keyspace slice, chunk by chunk in token order. Finished chunks are never
 // revisited, so the rewrite ends even if writes keep arriving.
-func (e *erasure) rewriteSlice(slice int) error {
+func (e *erasure) rewriteKeyspaceSlice(slice int) error {
 	t := e.t
 	left := t.sliceSpan(slice)
 	planLocked := func(v *version) *compactionJob {
@@ -140,9 +140,9 @@ func (e *erasure) rewriteSlice(slice int) error {
 	}
 }
 
-// trimSlice rewrites the tables of a keyspace slice to remove the bytes of dropped token ranges. For example, a
+// eraseDroppedRanges rewrites the tables of a keyspace slice to remove the bytes of dropped token ranges. For example, a
 // compaction that covers only part of a table marks that part as dropped, but leaves its bytes in the file.
-func (e *erasure) trimSlice(slice int) error {
+func (e *erasure) eraseDroppedRanges(slice int) error {
 	firstNewTable := e.t.nextFile.Load()
 	planLocked := func(v *version) *compactionJob {
 		for _, r := range v.slices[slice] {
@@ -181,7 +181,7 @@ func (e *erasure) runJob(
 		t.finishCompaction(j, err)
 		wake(t.compactSignal)
 		if err == nil {
-			return j, e.awaitInputsReleased(j)
+			return j, e.awaitReadersOfOldTables(j)
 		}
 		if !errors.Is(err, errInputsChanged) {
 			return nil, err
@@ -288,13 +288,13 @@ func (e *erasure) reportProgress(awaitedFile string) error {
 
 // wait sleeps for one poll interval, and returns an error if the erasure must stop.
 func (e *erasure) wait(awaitedFile string) error {
-	e.t.pause(erasePollInterval)
+	e.t.sleepUnlessStopping(erasePollInterval)
 	return e.reportProgress(awaitedFile)
 }
 
-// awaitInputsReleased waits until no reader uses the tables that j has replaced. Otherwise one long scan or
+// awaitReadersOfOldTables waits until no reader uses the tables that j has replaced. Otherwise one long scan or
 // checkpoint would keep all old tables on disk while Erase writes new ones, doubling the disk usage.
-func (e *erasure) awaitInputsReleased(j *compactionJob) error {
+func (e *erasure) awaitReadersOfOldTables(j *compactionJob) error {
 	// Always pause at least once, so that automatic compactions that were waiting for job j can start.
 	err := e.wait("")
 	for _, r := range j.runs {
@@ -319,7 +319,7 @@ func (e *erasure) removeObsoleteFiles(dir string, firstNewSegment uint64) error 
 		_, isTable := base.ParseTableName(name)
 		segment, isSegment := base.ParseLogName(name)
 		if isTable || (isSegment && segment < firstNewSegment) {
-			if err := e.awaitLiveOrRemoved(path.Join(dir, name)); err != nil {
+			if err := e.awaitRemovalIfObsolete(path.Join(dir, name)); err != nil {
 				return err
 			}
 		}
@@ -341,8 +341,8 @@ func (e *erasure) removeObsoleteFiles(dir string, firstNewSegment uint64) error 
 	return t.o.FS.SyncDir(dir)
 }
 
-// awaitLiveOrRemoved waits until a file is a table of the current version, or no longer exists.
-func (e *erasure) awaitLiveOrRemoved(name string) error {
+// awaitRemovalIfObsolete waits until a file is a table of the current version, or no longer exists.
+func (e *erasure) awaitRemovalIfObsolete(name string) error {
 	t := e.t
 	for !t.isLiveTable(name) {
 		t.log.RemoveIdleSegments()

@@ -61,9 +61,9 @@ func (t *Tree) reportShortage(op string, err error) {
 	notifyListener(t.o.Logger, t.o.Events.NoSpace, SpaceInfo{op, err})
 }
 
-// lastShortageError returns the error to report for the resource that ran out most recently: an ErrExhausted for
+// lastOutOfResourceError returns the error to report for the resource that ran out most recently: an ErrExhausted for
 // descriptors or memory, and otherwise ErrNoSpace.
-func (t *Tree) lastShortageError() error {
+func (t *Tree) lastOutOfResourceError() error {
 	if err := t.lastShortage.Load(); err != nil && errors.Is(*err, ErrExhausted) {
 		return *err
 	}
@@ -72,13 +72,13 @@ func (t *Tree) lastShortageError() error {
 
 // flushBlockedError returns the error for callers that wait for a flush which has run out of space or descriptors.
 func (t *Tree) flushBlockedError() error {
-	return fmt.Errorf("lsm: flushing a memtable: %w", t.lastShortageError())
+	return fmt.Errorf("lsm: flushing a memtable: %w", t.lastOutOfResourceError())
 }
 
-// logFullError returns the error for new writes while earlier, acknowledged writes are still waiting for disk
+// walFullError returns the error for new writes while earlier, acknowledged writes are still waiting for disk
 // space.
-func (t *Tree) logFullError() error {
-	return fmt.Errorf("lsm: the log has no space for what was accepted before: %w", t.lastShortageError())
+func (t *Tree) walFullError() error {
+	return fmt.Errorf("lsm: the log has no space for what was accepted before: %w", t.lastOutOfResourceError())
 }
 
 // Refuses reports whether puts are currently refused, because the volume is full or the tree has failed.

@@ -21,7 +21,7 @@ func (t *Tree) EstimatedBytes(lo, hi uint64) int64 {
 	}
 	defer t.releaseVersion(v, 0)
 	bytes := 0.0
-	for _, c := range v.memCursors(lo, hi) {
+	for _, c := range v.newMemtableCursors(lo, hi) {
 		for c.Next() {
 			bytes += float64(approxRecordSize(c.Record()))
 		}

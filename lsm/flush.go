@@ -173,7 +173,7 @@ func (t *Tree) oldestImmutable() (m, next *memTable) {
 // flush writes memtable m to one table for each keyspace slice that has records. A single manifest edit adds the
 // tables and moves the start of the WAL to the first segment of the next memtable.
 func (t *Tree) flush(m, next *memTable) error {
-	began := t.elapsed()
+	began := t.timeSinceOpen()
 	walCopiesUntil := t.lastMemtableWithWALCopies()
 	out, tables, err := t.writeMemtable(m, uint64(m.Bytes())>>(64-t.sliceShift))
 	if err != nil {
@@ -195,7 +195,7 @@ func (t *Tree) flush(m, next *memTable) error {
 		raw += int64(f.RawBytes + f.Count*recordBytes)
 	}
 	if !defences.ReleaseLast {
-		t.releaseLog(next.firstSegment)
+		t.releaseWALSegmentsBefore(next.firstSegment)
 	}
 	err = t.commitEdit(edit, func(v *version) {
 		v.mems = v.mems[:len(v.mems)-1]
@@ -206,18 +206,18 @@ func (t *Tree) flush(m, next *memTable) error {
 		return out.abandon(err)
 	}
 	t.flushed.Store(m.number)
-	i.Took = t.elapsed() - began
-	t.updateFlushRate(raw, i.Took-out.maxPauseTime())
+	i.Took = t.timeSinceOpen() - began
+	t.updateFlushRate(raw, i.Took-out.longestTimePaused())
 	notifyListener(t.o.Logger, t.o.Events.Flushed, i)
 	t.stats.flushes.Add(1)
 	t.restartIdleTimer()
 	close(m.flushed)
-	t.releaseLog(next.firstSegment)
+	t.releaseWALSegmentsBefore(next.firstSegment)
 	return nil
 }
 
-// releaseLog releases the WAL segments numbered below first.
-func (t *Tree) releaseLog(first uint64) {
+// releaseWALSegmentsBefore releases the WAL segments numbered below first.
+func (t *Tree) releaseWALSegmentsBefore(first uint64) {
 	if invariants.Enabled {
 		t.checkSegmentsReleasable(first)
 	}
@@ -243,7 +243,7 @@ func (t *Tree) commitEditLocked(e manifest.Edit, change func(*version)) error {
 	}
 	state := t.manifest.State()
 	t.installVersion(func(v *version) {
-		v.copyRangesFrom(state)
+		v.setDamagedAndDroppedRanges(state)
 		if change != nil {
 			change(v)
 		}
@@ -511,8 +511,8 @@ func (os runWriters) abandon(err error) error {
 	return err
 }
 
-// maxPauseTime returns the longest time that any of the writers spent in pacing pauses.
-func (os runWriters) maxPauseTime() (longest time.Duration) {
+// longestTimePaused returns the longest time that any of the writers spent in pacing pauses.
+func (os runWriters) longestTimePaused() (longest time.Duration) {
 	for _, o := range os {
 		longest = max(longest, o.paused)
 	}
@@ -522,7 +522,7 @@ func (os runWriters) maxPauseTime() (longest time.Duration) {
 // writeView writes the records in a view of m to tables. bytesPerRecord is their mean size in memory, which is used
 // to track progress.
 func (o *runWriter) writeView(m *memTable, view *memtable.View, bytesPerRecord int64) ([]*tableFile, error) {
-	began := o.t.elapsed()
+	began := o.t.timeSinceOpen()
 	for i := range view.Len() {
 		if i%yieldRecords == 0 {
 			o.t.pacing.flushing.Add(bytesPerRecord * yieldRecords)
@@ -578,7 +578,7 @@ func (o *runWriter) awaitPendingTables(timeout <-chan time.Time) error {
 		if b.err != nil {
 			return b.err
 		}
-		b.table.adoptFile(b.file, 0)
+		b.table.cacheOpenFile(b.file, 0)
 		o.tables = append(o.tables, b.table)
 		o.finishing = o.finishing[1:]
 	}

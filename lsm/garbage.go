@@ -31,8 +31,8 @@ const (
 	expirySteps = 32
 )
 
-// sliceGarbage is the estimated share of a keyspace slice's bytes that a full compaction would drop.
-type sliceGarbage struct {
+// estimatedGarbageShare is the estimated share of a keyspace slice's bytes that a full compaction would drop.
+type estimatedGarbageShare struct {
 	// largest is the keyspace slice's largest run when it was sampled. The estimate is valid while that run exists.
 	largest *run
 	share   float64
@@ -104,7 +104,7 @@ func expiryTimesEveryNBytes(all []expiringBytes, stepSize float64) (times []int6
 // further data has expired.
 //
 // Use Expired if you otherwise advance the horizon only after writes.
-func (t *Tree) Expired() (ms int64) {
+func (t *Tree) Expired() (wantedHorizonMillis int64) {
 	v := t.acquireVersion(0)
 	if v == nil {
 		return 0
@@ -113,17 +113,17 @@ func (t *Tree) Expired() (ms int64) {
 	now := t.o.Now().UnixMilli()
 	for f := range v.tables() {
 		if last := vclock.Expiry(f.MaxDeadline); f.Expiring > 0 && last < now {
-			ms = max(ms, last)
+			wantedHorizonMillis = max(wantedHorizonMillis, last)
 		}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, at := range t.mu.expiries {
 		if at < now {
-			ms = max(ms, at)
+			wantedHorizonMillis = max(wantedHorizonMillis, at)
 		}
 	}
-	return ms
+	return wantedHorizonMillis
 }
 
 // isIdleOrLowOnSpace reports whether the tree is idle or refusing puts. In both states it works harder to reclaim
@@ -150,7 +150,7 @@ func (t *Tree) samplingLoop() {
 		for t.scheduleGarbageCompactions() && t.isIdleOrLowOnSpace() {
 		}
 		if t.activity.idle.Load() {
-			if err := t.shrinkLogAndReserve(); err != nil {
+			if err := t.shrinkWALAndFlushReserve(); err != nil {
 				t.o.Logger.Warn("lsm: cannot shrink the write-ahead log", "error", err)
 			}
 		}
@@ -243,7 +243,7 @@ func (t *Tree) garbageThreshold() float64 {
 
 // A garbageEstimate is the result of sampling all keyspace slices. Sizes are in bytes.
 type garbageEstimate struct {
-	slices []sliceGarbage // indexed by slice; zero for slices not worth compacting
+	slices []estimatedGarbageShare // indexed by slice; zero for slices not worth compacting
 	// mayHaveWALCopies is set if some of the garbage may still be in the WAL, and can be purged only after a flush.
 	mayHaveWALCopies bool
 	read             float64 // bytes that compacting everything would read
@@ -255,10 +255,10 @@ type garbageEstimate struct {
 }
 
 func (t *Tree) estimateGarbage(v *version, thorough bool) (f garbageEstimate, err error) {
-	f.slices = make([]sliceGarbage, len(v.slices))
-	balance := v.liveKeyDelta()
+	f.slices = make([]estimatedGarbageShare, len(v.slices))
+	balance := v.netKeysAddedByMemtables()
 	added := 0.0
-	var mems []memSample
+	var mems []memtableSample
 	if thorough {
 		mems = v.sampleMemtables()
 	}
@@ -279,7 +279,7 @@ func (t *Tree) estimateGarbage(v *version, thorough bool) (f garbageEstimate, er
 		f.expiring = append(f.expiring, all.expiring...)
 		f.strippable = append(f.strippable, all.strippable...)
 		if tables.garbageBytes() >= max(minBytes, minShare*tables.read) {
-			f.slices[s] = sliceGarbage{largestRun(runs), tables.garbageBytes() / tables.read}
+			f.slices[s] = estimatedGarbageShare{largestRun(runs), tables.garbageBytes() / tables.read}
 			f.mayHaveWALCopies = f.mayHaveWALCopies || (thorough && slices.ContainsFunc(runs, (*run).mayHaveRecordsInWAL))
 		}
 	}
@@ -304,7 +304,7 @@ func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 			bottom += r.bytes
 		}
 	}
-	return max(minGarbageBytes, float64(t.upperLevelAllowanceBytes(t.spaceForCompaction()))/float64(n)), compaction.ToleratedGarbageShare(all, bottom)
+	return max(minGarbageBytes, float64(t.toleratedUpperLevelBytes(t.spaceForCompaction()))/float64(n)), compaction.ToleratedGarbageShare(all, bottom)
 }
 
 // sampleStats is the result of a simulated compaction of a sample. Byte counts are scaled up to the whole keyspace
@@ -339,7 +339,7 @@ func (m *sampleStats) add(other *sampleStats) {
 // sampleSliceGarbage estimates the garbage in keyspace slice s. The first result covers memtables and tables, and
 // the second covers tables only. Memtables are read only if thorough is set. A busy tree can skip its memtables,
 // since it will soon flush them or become idle.
-func (t *Tree) sampleSliceGarbage(v *version, s int, mems []memSample, thorough bool) (all, tables sampleStats, err error) {
+func (t *Tree) sampleSliceGarbage(v *version, s int, mems []memtableSample, thorough bool) (all, tables sampleStats, err error) {
 	runs := v.slices[s]
 	d := tokenDistribution{span: t.sliceSpan(s), runs: runs, mems: mems}
 	t.sampler.pacer = t.newSamplingPacer(v)
@@ -383,16 +383,16 @@ func (t *Tree) sampleSpanGarbage(v *version, s int, span base.Span, scale float6
 		tables = sampleStats{read: bytes, written: bytes}
 	} else {
 		purgeable := func(r *Record) bool { return t.canPurge(r, runs, thorough) }
-		tables, err = t.simulateCompaction(v, v.runCursors(s, span.Lo, span.Hi), scale, purgeable)
+		tables, err = t.simulateCompaction(v, v.newRunCursors(s, span.Lo, span.Hi), scale, purgeable)
 	}
 	if err != nil || !thorough {
 		return tables, tables, err
 	}
-	views := v.memCursors(span.Lo, span.Hi)
+	views := v.newMemtableCursors(span.Lo, span.Hi)
 	if len(views) == 0 {
 		return tables, tables, nil
 	}
-	all, err = t.simulateCompaction(v, append(views, v.runCursors(s, span.Lo, span.Hi)...), scale, t.isGarbageOlderThanGCHorizon)
+	all, err = t.simulateCompaction(v, append(views, v.newRunCursors(s, span.Lo, span.Hi)...), scale, t.isGarbageOlderThanGCHorizon)
 	// Count the keys that are live without the memtables. Garbage-free tables were not sampled separately, but each
 	// of their records is a live key.
 	below := float64(all.stored)
@@ -403,19 +403,19 @@ func (t *Tree) sampleSpanGarbage(v *version, s int, span base.Span, scale float6
 	return all, tables, err
 }
 
-// runCursors returns a cursor over the tokens from lo to hi for each run of keyspace slice s.
-func (v *version) runCursors(s int, lo, hi uint64) (cursors []cursor) {
+// newRunCursors returns a cursor over the tokens from lo to hi for each run of keyspace slice s.
+func (v *version) newRunCursors(s int, lo, hi uint64) (cursors []cursor) {
 	for _, r := range v.slices[s] {
 		cursors = append(cursors, &runCursor{v: v, files: r.tablesBetween(lo, hi), lo: lo, hi: hi})
 	}
 	return cursors
 }
 
-// memCursors returns a cursor for each memtable that has tokens from lo to hi.
-func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
+// newMemtableCursors returns a cursor for each memtable that has tokens from lo to hi.
+func (v *version) newMemtableCursors(lo, hi uint64) (cursors []cursor) {
 	for _, m := range v.mems {
 		if view := m.View(lo, hi); view.Len() > 0 {
-			cursors = append(cursors, &viewCursor{view: view})
+			cursors = append(cursors, &memtableViewCursor{view: view})
 		} else {
 			view.Close()
 		}

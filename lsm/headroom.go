@@ -118,8 +118,8 @@ func (t *Tree) checkSpaceIfDue() {
 // space until they are compacted. At full speed they would fill the volume before a compaction could run.
 func (t *Tree) yieldToCompactions() {
 	wake(t.space.samplingSignal)
-	t.syncBeforeWait()
-	t.pause(compactionWaitPause)
+	t.syncWALBeforeBlocking()
+	t.sleepUnlessStopping(compactionWaitPause)
 }
 
 // awaitSpaceCheck requests a check of the free space and waits for the result. If the check times out, later writes
@@ -249,10 +249,10 @@ func (t *Tree) limitWALToSpareSpace(logged, spare int64) {
 
 // bytesToDelete estimates how many bytes of keys and values must be deleted to free the given disk space. It allows
 // for compression. It also adds a margin, because deleting only a little data triggers no compaction.
-func (v *version) bytesToDelete(free int64) int64 {
+func (v *version) bytesToDelete(diskBytesToFree int64) int64 {
 	stays := minGarbageShare*float64(v.bytes) + float64(minGarbageBytes*len(v.slices))
 	rawPerStored := max(float64(v.rawBytes)/float64(max(v.bytes, 1)), 1)
-	return int64((float64(max(free, 0)) + stays) * rawPerStored)
+	return int64((float64(max(diskBytesToFree, 0)) + stays) * rawPerStored)
 }
 
 // statHeadroomFile refreshes the recorded size of the headroom file from the file system.
@@ -396,7 +396,7 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 		if t.AcceptsWhenFull(&batch[i]) {
 			continue
 		}
-		accepted := batch[i].Owed && t.tryChargeLowSpaceAllowance(&batch[i])
+		accepted := batch[i].Owed && t.tryUseLowSpaceAllowance(&batch[i])
 		if !accepted {
 			wake(t.space.checkSignal) // Space may have been freed since the last check.
 			return t.Full()
@@ -405,9 +405,9 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 	return nil
 }
 
-// tryChargeLowSpaceAllowance subtracts the size of r from the bytes that a nearly full volume still accepts, and
+// tryUseLowSpaceAllowance subtracts the size of r from the bytes that a nearly full volume still accepts, and
 // reports whether r fits. The next check of the free space resets the allowance.
-func (t *Tree) tryChargeLowSpaceAllowance(r *Record) bool {
+func (t *Tree) tryUseLowSpaceAllowance(r *Record) bool {
 	return t.space.lowSpaceAllowance.Add(-int64(base.EncodedLen(r))) >= 0
 }
 

@@ -245,7 +245,7 @@ func TestFlushGetsTheRoomFile(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		require.True(t, v.tree.releasePartOfHeadroom())
-		capacity := v.Used() - reserveBytes(v.tree.reserve.covers.Load())
+		capacity := v.Used() - diskBytesForFlush(v.tree.reserve.covers.Load())
 		v.SetCapacity(capacity) // Another program takes what the reserve gives.
 		require.NoError(t, v.tree.Flush())
 	})

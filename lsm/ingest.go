@@ -79,7 +79,7 @@ func (t *Tree) installIngestedTables(layers [][]*tableFile) error {
 	files := slices.Concat(layers...)
 	from := cacheInvalidationSet{lo: math.MaxUint64}
 	for _, f := range files {
-		t.releaseResources(t.metadata.updateFilterRank(f)...)
+		t.releaseResources(t.metadata.updateFilterEvictionRank(f)...)
 		e.Add = append(e.Add, f.Table)
 		from.lo = min(from.lo, f.MinToken)
 		from.hi = max(from.hi, f.MaxToken)
@@ -175,18 +175,18 @@ func (t *Tree) unblockClose() { t.closeBlockers.Done() }
 // Neither is retained after the call. After any error, the Import fails.
 type Intake struct {
 	t       *Tree
-	records ingestStream
+	records ingestRunWriter
 	// blocks holds the writers for AddBlocks. An export can contain blocks from several tables, and the i-th
 	// table's blocks go to blocks[i].
-	blocks         [maxExportedRuns]ingestStream
+	blocks         [maxExportedRuns]ingestRunWriter
 	block          table.Block
 	one            [1]Record // scratch space that saves Add an allocation
 	uncheckedBytes int       // bytes added since the last check of free space
 	err            error
 }
 
-// An ingestStream writes one sorted sequence of imported records. It produces one run in each keyspace slice.
-type ingestStream struct {
+// An ingestRunWriter writes one sorted sequence of imported records. It produces one run in each keyspace slice.
+type ingestRunWriter struct {
 	runWriter
 	token uint64 // token of the last record added
 	key   []byte // key of the last record added, or nil
@@ -197,7 +197,7 @@ const intakeCheckBytes = 16 << 20
 
 func (t *Tree) newIntake() *Intake {
 	in := &Intake{t: t}
-	for _, l := range in.allStreams() {
+	for _, l := range in.allRunWriters() {
 		l.t = t
 	}
 	if t.writesBottomLevelToColdDir() {
@@ -213,8 +213,8 @@ func (t *Tree) newIntake() *Intake {
 	return in
 }
 
-func (in *Intake) allStreams() []*ingestStream {
-	all := []*ingestStream{&in.records}
+func (in *Intake) allRunWriters() []*ingestRunWriter {
+	all := []*ingestRunWriter{&in.records}
 	for i := range in.blocks {
 		all = append(all, &in.blocks[i])
 	}
@@ -235,15 +235,15 @@ func (in *Intake) add(r Record) error {
 	if err != nil {
 		return err
 	}
-	if err := in.checkOrderAndAdvance(&in.records, in.one[:], size); err != nil {
+	if err := in.checkOrderAndSaveLastKey(&in.records, in.one[:], size); err != nil {
 		return err
 	}
 	return in.records.add(&in.one[0])
 }
 
-// checkOrderAndAdvance checks that the sorted records come after the last record of stream l, and advances the
+// checkOrderAndSaveLastKey checks that the sorted records come after the last record of stream l, and advances the
 // stream's position past them.
-func (in *Intake) checkOrderAndAdvance(l *ingestStream, records []Record, size int) error {
+func (in *Intake) checkOrderAndSaveLastKey(l *ingestRunWriter, records []Record, size int) error {
 	if in.t.closing.Load() {
 		return ErrClosed
 	}
@@ -278,7 +278,7 @@ func (in *Intake) AddBlocks(b Blocks) (records int, err error) {
 	return records, in.err
 }
 
-func (in *Intake) addExportedBlocks(l *ingestStream, e *table.ExportedBlocks, source *Blocks) (records int, err error) {
+func (in *Intake) addExportedBlocks(l *ingestRunWriter, e *table.ExportedBlocks, source *Blocks) (records int, err error) {
 	for b, err := range e.Blocks(&in.block) {
 		if err != nil {
 			return records, fmt.Errorf("%w: %w", ErrInvalid, err)
@@ -299,7 +299,7 @@ func (in *Intake) addExportedBlocks(l *ingestStream, e *table.ExportedBlocks, so
 		if err != nil {
 			return records, err
 		}
-		if err := in.checkOrderAndAdvance(l, b.Records, size); err != nil {
+		if err := in.checkOrderAndSaveLastKey(l, b.Records, size); err != nil {
 			return records, err
 		}
 		if err := l.addBlock(e, b); err != nil {
@@ -330,10 +330,10 @@ func (t *Tree) validateBlockRecords(records []Record, source *Blocks) (size int,
 	return size, t.checkHeadroom(records)
 }
 
-// finish makes the imported tables durable. It returns one sorted list of tables for each ingestStream that
+// finish makes the imported tables durable. It returns one sorted list of tables for each ingestRunWriter that
 // received data.
 func (in *Intake) finish() (layers [][]*tableFile, err error) {
-	for _, l := range in.allStreams() {
+	for _, l := range in.allRunWriters() {
 		tables, err := l.finish()
 		if err != nil {
 			return nil, err
@@ -345,7 +345,7 @@ func (in *Intake) finish() (layers [][]*tableFile, err error) {
 
 // abandon removes what was written, and returns err.
 func (in *Intake) abandon(err error) error {
-	for _, l := range in.allStreams() {
+	for _, l := range in.allRunWriters() {
 		l.abandon(err)
 	}
 	return err

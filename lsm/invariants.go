@@ -44,7 +44,7 @@ func (t *Tree) unauditedFS() vfs.FS {
 }
 
 // checkDurable checks that the chosen entries of g would survive a power failure.
-func (t *Tree) checkDurable(g wal.Group, chosen func(*wal.Entry) bool) {
+func (t *Tree) checkDurable(g wal.CommitGroup, chosen func(*wal.Entry) bool) {
 	for i := range g.Entries {
 		if chosen(&g.Entries[i]) {
 			t.log.CheckDurable(g.Bytes)
@@ -68,7 +68,7 @@ func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 	if err == nil {
 		// The edit must be durable, because the caller may now delete the files that it replaced. After each sync,
 		// the manifest appends a few bytes to record that the sync succeeded. Only those bytes may be unsynced.
-		s := t.ghost.disk.State(path.Join(t.dir, base.ManifestName))
+		s := t.ghost.disk.Durability(path.Join(t.dir, base.ManifestName))
 		invariants.Check(s.AtRisk.Len() <= manifest.SyncMarkerBytes, "table-before-manifest", "an edit counts, but the manifest is %+v", s)
 	}
 	if err == nil || t.manifest.Err() == nil {
@@ -90,12 +90,12 @@ func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 // TestFailedFirstGroup reproduces this sequence.
 func (t *Tree) checkEditFilesDurable(e manifest.Edit) {
 	for _, m := range e.Add {
-		s := t.ghost.disk.State(t.tableName(&m))
+		s := t.ghost.disk.Durability(t.tableName(&m))
 		invariants.Check(s.Synced && s.DirEntryDurable && s.AtRisk.Len() == 0, "table-before-manifest",
 			"table %d is to be named, but is %+v", m.ID, s)
 	}
 	if e.LogFrom > max(t.manifest.State().LogFrom, t.ghost.lastDurableSegment) {
-		s := t.ghost.disk.State(path.Join(t.dir, base.LogName(e.LogFrom)))
+		s := t.ghost.disk.Durability(path.Join(t.dir, base.LogName(e.LogFrom)))
 		invariants.Check(s.Synced && s.DirEntryDurable, "log-with-memtable", "segment %d is to be the first, but is %+v", e.LogFrom, s)
 	}
 }
@@ -140,7 +140,7 @@ func (t *Tree) checkRecoverable() {
 	for f := range v.tables() {
 		read[f.ID] = f.Cold
 	}
-	named := state.ColdByFile()
+	named := state.IsColdByTableID()
 	invariants.Check(maps.Equal(read, named), "table-before-manifest", "readers have the tables %v, but the manifest names %v", read, named)
 	for _, m := range v.mems {
 		invariants.Check(state.LogFrom <= m.firstSegment, "log-with-memtable",

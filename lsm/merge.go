@@ -21,14 +21,14 @@ type cursor interface {
 	Close() error
 }
 
-// viewCursor walks a memtable's view.
-type viewCursor struct {
+// memtableViewCursor walks a memtable's view.
+type memtableViewCursor struct {
 	view *memtable.View
 	next int
 	r    Record
 }
 
-func (c *viewCursor) Next() bool {
+func (c *memtableViewCursor) Next() bool {
 	if c.next == c.view.Len() {
 		return false
 	}
@@ -37,10 +37,10 @@ func (c *viewCursor) Next() bool {
 	return true
 }
 
-func (c *viewCursor) Record() *Record { return &c.r }
-func (c *viewCursor) Err() error      { return nil }
+func (c *memtableViewCursor) Record() *Record { return &c.r }
+func (c *memtableViewCursor) Err() error      { return nil }
 
-func (c *viewCursor) Close() error {
+func (c *memtableViewCursor) Close() error {
 	c.view.Close()
 	return nil
 }

@@ -306,11 +306,11 @@ func (o *openTable) release() error {
 
 // open returns a reader for the table. It loads the top-level index, and the filter and full index if they fit in
 // memory.
-func (f *tableFile) open() (openTable, error) { return f.openWithReaderSlot(int(f.ID % readSlots)) }
+func (f *tableFile) open() (openTable, error) { return f.openUsingRCUShard(int(f.ID % readSlots)) }
 
-// openWithReaderSlot is like open, but lets the caller choose a shard of the RCU reader counters, to avoid
+// openUsingRCUShard is like open, but lets the caller choose a shard of the RCU reader counters, to avoid
 // contention between cores.
-func (f *tableFile) openWithReaderSlot(slot int) (o openTable, err error) {
+func (f *tableFile) openUsingRCUShard(slot int) (o openTable, err error) {
 	grace := &f.t.metadata.rcu
 	in := grace.enter(slot)
 	o.file = loadAndPin(&f.file)
@@ -347,7 +347,7 @@ func (f *tableFile) openFile(slot int) (*tableResource, error) {
 		if err != nil {
 			return nil, fmt.Errorf("lsm: opening a table: %w", err)
 		}
-		if p := f.adoptFile(file, 1); p != nil {
+		if p := f.cacheOpenFile(file, 1); p != nil {
 			return p, nil
 		}
 		// Another goroutine opened the file first, so use its descriptor.
@@ -363,9 +363,9 @@ func (f *tableFile) openFile(slot int) (*tableResource, error) {
 	}
 }
 
-// adoptFile installs file as the table's descriptor, with the given number of pins. It returns nil if the table
+// cacheOpenFile installs file as the table's descriptor, with the given number of pins. It returns nil if the table
 // already has a descriptor.
-func (f *tableFile) adoptFile(file vfs.File, pins int64) *tableResource {
+func (f *tableFile) cacheOpenFile(file vfs.File, pins int64) *tableResource {
 	p := &tableResource{file: file, rank: fileRank}
 	f.handles.Add(1)
 	if !f.installResource(&f.file, p, pins) {
@@ -413,9 +413,9 @@ func (f *tableFile) hasMetadataToLoad() bool {
 	return o == nil || f.filterPartsToLoad(o) > 0 || f.shouldLoadIndex(o)
 }
 
-// unloadedBytes returns how many bytes of the table's filter and index are only on disk, whether or not there is
+// uncachedMetadataBytes returns how many bytes of the table's filter and index are only on disk, whether or not there is
 // memory to load them.
-func (f *tableFile) unloadedBytes() (bytes int64) {
+func (f *tableFile) uncachedMetadataBytes() (bytes int64) {
 	o := f.topIndex.Load()
 	if o == nil {
 		return 0
@@ -583,9 +583,9 @@ func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes 
 	return min(max(m.mu.bytes[r], sizes[parts]), availableBytes)
 }
 
-// updateFilterRank is called once an ingested table has its final level, and counts the table's Bloom filter
+// updateFilterEvictionRank is called once an ingested table has its final level, and counts the table's Bloom filter
 // against that level's memory. It returns evicted resources that the caller must release.
-func (m *metadataCache) updateFilterRank(f *tableFile) (free []*tableResource) {
+func (m *metadataCache) updateFilterEvictionRank(f *tableFile) (free []*tableResource) {
 	m.mu.Lock()
 	if r := f.filterRank(); f.topIndexBytes > 0 && r != f.countedRank {
 		m.adjustFilterSizeTotalLocked(f.countedRank, f.topIndex.Load(), -1)
@@ -608,10 +608,10 @@ type rcuState struct {
 	// Readers register in one of two sets of counters, so that the other set can drain. flips counts the switches
 	// between the sets, and flips%2 is the current set, or phase.
 	flips atomic.Uint64
-	slots [readSlots]rcuSlot
+	slots [readSlots]rcuReaderCounts
 }
 
-type rcuSlot struct {
+type rcuReaderCounts struct {
 	in [2]atomic.Int64 // number of active readers in each phase
 	_  [112]byte
 }

@@ -135,7 +135,7 @@ func (t *Tree) Metrics() Metrics {
 	}
 	for f := range v.tables() {
 		m.Tables++
-		m.LeftOutBytes += f.unloadedBytes()
+		m.LeftOutBytes += f.uncachedMetadataBytes()
 		m.TableBytes += f.Bytes
 		if f.Cold {
 			m.ColdTables++
@@ -152,7 +152,7 @@ func (t *Tree) Metrics() Metrics {
 	}
 	m.Levels = v.levelMetrics()
 	m.DebtBytes = uint64(max(t.pacing.pending.Load()+t.pacing.reading.Load(), 0))
-	m.DebtAge = t.pacing.waiting.age(t.elapsed())
+	m.DebtAge = t.pacing.waiting.age(t.timeSinceOpen())
 	return m
 }
 
@@ -247,7 +247,7 @@ func (t *Tree) EstimatedKeys() int64 {
 		return 0
 	}
 	defer t.releaseVersion(v, 0)
-	keys := float64(v.liveKeyDelta() - v.mems[len(v.mems)-1].keyOvercount.Load())
+	keys := float64(v.netKeysAddedByMemtables() - v.mems[len(v.mems)-1].keyOvercount.Load())
 	for _, runs := range v.slices {
 		for _, r := range runs {
 			alive := r.liveKeysPerRecord.Load()
@@ -264,8 +264,8 @@ func (t *Tree) EstimatedKeys() int64 {
 	return int64(math.Round(max(keys, 0)))
 }
 
-// liveKeyDelta estimates the net number of keys that the memtables add to the tree.
-func (v *version) liveKeyDelta() (keys int64) {
+// netKeysAddedByMemtables estimates the net number of keys that the memtables add to the tree.
+func (v *version) netKeysAddedByMemtables() (keys int64) {
 	for _, m := range v.mems {
 		keys += int64(m.LiveKeyDelta())
 	}

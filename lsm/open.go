@@ -50,11 +50,11 @@ func Open(dir string, o *Options) (*Tree, error) {
 	if err != nil {
 		return nil, fmt.Errorf("lsm: locking %s: %w", dir, err)
 	}
-	t, err := openLocked(dir, opts, lock)
+	t, err := openInLockedDir(dir, opts, lock)
 	if errors.Is(err, ErrNoSpace) {
 		t, err = openOnFullVolume(func(full bool) (*Tree, error) {
 			opts.volumeFull = full
-			return openLocked(dir, opts, lock)
+			return openInLockedDir(dir, opts, lock)
 		}, &opts, dir, err)
 	}
 	if err != nil {
@@ -64,8 +64,8 @@ func Open(dir string, o *Options) (*Tree, error) {
 	return t, nil
 }
 
-// openLocked recovers the tree in a locked directory. The tree takes ownership of the lock only on success.
-func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
+// openInLockedDir recovers the tree in a locked directory. The tree takes ownership of the lock only on success.
+func openInLockedDir(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	t := &Tree{
 		o: opts, dir: dir, lock: lock,
 		queue:             wal.NewBuffer(opts.LogBufferBytes),
@@ -134,7 +134,7 @@ func (t *Tree) start() {
 			t.queue.Signal()
 		})
 	}
-	t.staggerFirstMemtable()
+	t.chooseFirstMemtableLimit()
 	t.statHeadroomFile() // The previous process may have left the file that reserves disk space for compactions.
 	if t.o.Sync.async {
 		// Check free space before the first write. Leaving that to logLoop would be too late, because asynchronous
@@ -197,7 +197,7 @@ func (r *recovery) run() error {
 		return err
 	}
 	state := t.manifest.State()
-	coldByFile := state.ColdByFile()
+	coldByFile := state.IsColdByTableID()
 	made := r.tables
 	if !r.hasCheckpoint {
 		// Include the tables in the cold directory. That would be wrong when restoring a checkpoint, which has no
@@ -336,7 +336,7 @@ func (r *recovery) replay(extent wal.ExpectedBounds) error {
 	idle := r.logs[:i:i]
 	logs := r.logs[i:]
 	r.replayQueue.dir = t.dir
-	found, err := wal.Replay(t.o.FS, t.dir, extent, logs, r.replayGroup)
+	found, err := wal.Replay(t.o.FS, t.dir, extent, logs, r.replayCommitGroup)
 	if r.spills.err != nil {
 		return r.spills.err
 	}
@@ -400,7 +400,7 @@ func (r *recovery) startNewSegment(from uint64, found wal.ReplayResult) error {
 	}
 	short := len(r.mems) == 1 && found.Bytes <= uint64(min(t.o.MemtableBytes/shortLogDivisor, shortLogBytes))
 	if short {
-		first = r.mems[0].appendTo(first[:wal.GroupHeaderBytes])
+		first = r.mems[0].appendEncodedRecords(first[:wal.GroupHeaderBytes])
 	}
 	if err := r.beginSegment(first); err != nil {
 		return r.openWithoutWALSegment(from, found, err)
@@ -479,8 +479,8 @@ func (r *recovery) commitEdit(e manifest.Edit) error {
 	return r.t.applyEdit(e)
 }
 
-// replayGroup queues the records of one WAL group, or of part of a large group, for insertion into a memtable.
-func (r *recovery) replayGroup(segment uint64, off int64, b []byte) error {
+// replayCommitGroup queues the records of one WAL group, or of part of a large group, for insertion into a memtable.
+func (r *recovery) replayCommitGroup(segment uint64, off int64, b []byte) error {
 	if err := r.spillIfDue(len(b)); err != nil {
 		return err
 	}
@@ -507,7 +507,7 @@ func (r *recovery) replayGroup(segment uint64, off int64, b []byte) error {
 	r.lastSegment = segment
 	m.logBytes.Add(int64(len(b)))
 	m.earlierLogBytes = m.logBytes.Load()
-	return r.replayQueue.add(loggedGroup{m, segment, off, b})
+	return r.replayQueue.add(replayedCommitGroup{m, segment, off, b})
 }
 
 // installFirstVersion builds the tree's first version from the manifest and the replayed memtables.
@@ -518,7 +518,7 @@ func (r *recovery) installFirstVersion(state *manifest.State) {
 	}
 	t.active.Store(r.mems[len(r.mems)-1])
 	t.installVersion(func(v *version) {
-		v.copyRangesFrom(state)
+		v.setDamagedAndDroppedRanges(state)
 		v.mems = slices.Clone(r.mems)
 		slices.Reverse(v.mems)
 		v.slices = make([][]*run, state.Slices)
@@ -539,7 +539,7 @@ func (r *recovery) removeOrphans() {
 		return
 	}
 	state := t.manifest.State()
-	coldByFile := state.ColdByFile()
+	coldByFile := state.IsColdByTableID()
 	var leftovers []string
 	for i := range state.Damaged {
 		// Finish any quarantine that was recorded in the manifest but did not rename its file.
@@ -585,14 +585,14 @@ func (r *recovery) removeOrphans() {
 		// The manifest has replaced the checkpoint file.
 		t.removeOrRetryLater(path.Join(t.dir, base.CheckpointName))
 	}
-	t.releaseLog(r.mems[0].firstSegment)
+	t.releaseWALSegmentsBefore(r.mems[0].firstSegment)
 }
 
 // A replayQueue inserts WAL records into memtables on several goroutines while the next commit groups are read. The
 // goroutines divide the records by token. Order does not matter, because merging records is commutative.
 type replayQueue struct {
 	dir   string
-	batch []loggedGroup
+	batch []replayedCommitGroup
 	bytes int // total size of the records in batch
 
 	running sync.WaitGroup // the goroutines applying the previous batch
@@ -604,8 +604,8 @@ type replayQueue struct {
 	}
 }
 
-// A loggedGroup is a commit group read from the WAL, with the memtable that it belongs to.
-type loggedGroup struct {
+// A replayedCommitGroup is a commit group read from the WAL, with the memtable that it belongs to.
+type replayedCommitGroup struct {
 	m       *memTable
 	segment uint64
 	off     int64
@@ -621,7 +621,7 @@ const (
 )
 
 // add queues a commit group and takes ownership of its records.
-func (q *replayQueue) add(g loggedGroup) error {
+func (q *replayQueue) add(g replayedCommitGroup) error {
 	q.batch = append(q.batch, g)
 	q.bytes += len(g.records)
 	if q.bytes < replayBatchBytes {
@@ -662,7 +662,7 @@ func (q *replayQueue) flush() error {
 }
 
 // apply inserts one worker's share of the batch into the memtables. Records are divided among the workers by token.
-func (q *replayQueue) apply(batch []loggedGroup, worker, workers uint64) {
+func (q *replayQueue) apply(batch []replayedCommitGroup, worker, workers uint64) {
 	top := uint64(0)
 	damaged := uint64(0)
 	var bad error

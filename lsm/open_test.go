@@ -66,12 +66,12 @@ func TestReplayQueueMalformed(t *testing.T) {
 	d := vclock.Dot{Stamp: 77, Actor: 1}
 	good := base.AppendRecord(nil, &Record{Token: 5, Key: []byte("k"), Kind: Value, Min: d, Max: d})
 	f := &replayQueue{dir: "db"}
-	require.NoError(t, f.add(loggedGroup{m, 9, 40, good}))
+	require.NoError(t, f.add(replayedCommitGroup{m, 9, 40, good}))
 	require.NoError(t, f.flush())
 	require.Equal(t, uint64(77), f.highestStamp())
 	_, ok := m.Get(5, []byte("k"))
 	require.True(t, ok)
-	require.NoError(t, f.add(loggedGroup{m, 9, 100, append(good[:len(good):len(good)], 0xff)}))
+	require.NoError(t, f.add(replayedCommitGroup{m, 9, 100, append(good[:len(good):len(good)], 0xff)}))
 	err = f.flush()
 	require.ErrorIs(t, err, ErrCorrupt)
 	require.ErrorContains(t, err, fmt.Sprint(100+len(good)))

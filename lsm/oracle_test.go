@@ -30,7 +30,7 @@ func (m model) with(batch []Record) model {
 
 func setOf(r *Record) vclock.Set {
 	if r.Kind != Causal {
-		return plainRecordAsSet(r)
+		return plainRecordAsSiblingSet(r)
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	if err != nil {

@@ -18,7 +18,7 @@ func requireTidy(t testing.TB, at string, disk vfs.FS) {
 	t.Helper()
 	state, err := manifest.Read(disk, "db")
 	require.NoError(t, err, at)
-	places, idle := state.ColdByFile(), 0
+	places, idle := state.IsColdByTableID(), 0
 	for _, name := range filesOf(t, disk, "db", "") {
 		file := path.Base(name)
 		if n, ok := base.ParseTableName(file); ok {

@@ -128,8 +128,8 @@ type pacingState struct {
 	firstLimit int64
 }
 
-// elapsed returns the monotonic time since Open.
-func (t *Tree) elapsed() time.Duration { return since(t.openedAt) }
+// timeSinceOpen returns the monotonic time since Open.
+func (t *Tree) timeSinceOpen() time.Duration { return since(t.openedAt) }
 
 // compactionPressure returns how far compactions are behind, from 0 or less (no backlog) to 1 (maximum).
 func (t *Tree) compactionPressure() float64 {
@@ -143,18 +143,18 @@ func (t *Tree) throttleWrite(n int, threshold time.Duration) {
 	if rate == 0 {
 		return
 	}
-	ahead := t.pacing.writers.reserve(t.elapsed(), n, rate)
+	ahead := t.pacing.writers.reserve(t.timeSinceOpen(), n, rate)
 	if ahead < threshold {
 		return
 	}
 	d := min(ahead, maxPause)
 	t.stats.delays.Add(1)
 	t.stats.delayed.Add(uint64(d))
-	t.pause(d)
+	t.sleepUnlessStopping(d)
 }
 
-// pause sleeps for d, or until the tree shuts down.
-func (t *Tree) pause(d time.Duration) {
+// sleepUnlessStopping sleeps for d, or until the tree shuts down.
+func (t *Tree) sleepUnlessStopping(d time.Duration) {
 	timer := time.NewTimer(d)
 	select {
 	case <-timer.C:
@@ -198,9 +198,9 @@ func allowedWriteRate(pressure float64, flushRate uint64) uint64 {
 	return uint64(float64(flushRate) * (maxThrottleFactor - min(pressure, 1)*(maxThrottleFactor-minThrottleFactor)))
 }
 
-// staggerFirstMemtable sets the size limit of the first memtable. With Options.Stagger the limit is random, so that
+// chooseFirstMemtableLimit sets the size limit of the first memtable. With Options.Stagger the limit is random, so that
 // replicas flush at different times.
-func (t *Tree) staggerFirstMemtable() {
+func (t *Tree) chooseFirstMemtableLimit() {
 	t.pacing.firstLimit = t.o.MemtableBytes
 	if t.o.Stagger && t.o.MemtableBytes >= minStaggeredBytes {
 		t.pacing.firstLimit -= int64(t.o.Random() % uint64(t.o.MemtableBytes/2))
@@ -276,12 +276,12 @@ func (t *Tree) paceFlush(m *memTable, began time.Duration, progress float64) tim
 	}
 	t.pacing.yielder.Yield()
 	over := t.targetFlushDuration()
-	ahead := time.Duration(progress*float64(over)) - (t.elapsed() - began)
+	ahead := time.Duration(progress*float64(over)) - (t.timeSinceOpen() - began)
 	if ahead < minPause {
 		return 0
 	}
 	ahead = min(ahead, maxPause)
-	t.pause(ahead)
+	t.sleepUnlessStopping(ahead)
 	return ahead
 }
 
@@ -307,11 +307,11 @@ func (t *Tree) isFlushUrgent(m *memTable) bool {
 // Recent writes count because the writers may only have paused. For example, rebalancing blocks them briefly before
 // DropRanges. A full-speed flush would slow them down when they resume.
 func (t *Tree) hasWriters() bool {
-	return t.active.Load().Count() > 0 || t.elapsed() < time.Duration(t.activity.busyUntil.Load())
+	return t.active.Load().Count() > 0 || t.timeSinceOpen() < time.Duration(t.activity.busyUntil.Load())
 }
 
-// backgroundPause returns how long garbage sampling or a scrub should pause after working for the given time.
-func (t *Tree) backgroundPause(worked time.Duration) time.Duration {
+// backgroundPauseDuration returns how long garbage sampling or a scrub should pause after working for the given time.
+func (t *Tree) backgroundPauseDuration(worked time.Duration) time.Duration {
 	if t.o.Rest != nil {
 		return t.o.Rest(worked)
 	}
@@ -327,7 +327,7 @@ func (t *Tree) newSamplingPacer(v *version) *work.Pacer {
 		if t.space.refusingPuts.Load() || v.mems[len(v.mems)-1].number <= t.flushed.Load() {
 			return 0
 		}
-		return t.backgroundPause(worked)
+		return t.backgroundPauseDuration(worked)
 	})
 }
 
@@ -388,7 +388,7 @@ type compactionPacer struct {
 func (t *Tree) newCompactionPacer(bytes uint64) *compactionPacer {
 	t.pacing.reading.Add(int64(bytes))
 	return &compactionPacer{
-		t: t, step: paceBytes, left: int64(bytes), due: t.elapsed(), resumedAt: t.elapsed(),
+		t: t, step: paceBytes, left: int64(bytes), due: t.timeSinceOpen(), resumedAt: t.timeSinceOpen(),
 		bytesSinceWrite: paceBytes, logged: t.stats.logBytes.Load(),
 	}
 }
@@ -400,9 +400,9 @@ func (p *compactionPacer) done() { p.t.pacing.reading.Add(-p.left) }
 // compaction keeps the CPU for half as long as it waited, up to maxTimeSlice. Otherwise busy writers would starve
 // it, and would later have to be throttled severely.
 func (p *compactionPacer) yield() {
-	if began := p.t.elapsed(); began >= p.nextYieldAt {
+	if began := p.t.timeSinceOpen(); began >= p.nextYieldAt {
 		p.t.pacing.yielder.Yield()
-		now := p.t.elapsed()
+		now := p.t.timeSinceOpen()
 		p.nextYieldAt = now + min((now-began)/2, maxTimeSlice)
 	}
 }
@@ -428,13 +428,13 @@ func (p *compactionPacer) paceAfterRead(bytes int) {
 		debt = max(debt, p.raw)
 	}
 	rate := float64(max(debt, minPacedBytes)) / t.targetCompactionDuration(projectedFill).Seconds()
-	now := t.elapsed()
+	now := t.timeSinceOpen()
 	logged := t.stats.logBytes.Load()
 	p.bytesSinceWrite = min(p.bytesSinceWrite+p.bytes, paceBytes)
 	if logged != p.logged {
 		p.bytesSinceWrite = 0
 	}
-	p.due += p.stepDuration(rate, projectedFill, now-p.resumedAt)
+	p.due += p.targetStepDuration(rate, projectedFill, now-p.resumedAt)
 	p.due = min(max(p.due, now-maxCatchUp), now+10*maxPause)
 	p.bytes = 0
 	p.step = stepBytes
@@ -442,17 +442,17 @@ func (p *compactionPacer) paceAfterRead(bytes int) {
 	if (p.bytesSinceWrite == paceBytes && projectedFill == 0) || t.areCompactionsBehind(projectedFill) {
 		p.due = now
 	} else if p.due-now >= minPause {
-		t.pause(p.due - now)
+		t.sleepUnlessStopping(p.due - now)
 	}
-	p.resumedAt = t.elapsed()
+	p.resumedAt = t.timeSinceOpen()
 }
 
-// stepDuration returns how long the work since the last pacing decision should take, including a pause. Normally
+// targetStepDuration returns how long the work since the last pacing decision should take, including a pause. Normally
 // that is the number of bytes read divided by rate.
 //
 // In a large tree, rate can be much higher than the writers require. While readers are busy, Options.Rest may
 // therefore lengthen the pause, as long as the compaction is still expected to keep up with the writers.
-func (p *compactionPacer) stepDuration(rate float64, projectedFill, worked time.Duration) time.Duration {
+func (p *compactionPacer) targetStepDuration(rate float64, projectedFill, worked time.Duration) time.Duration {
 	t := p.t
 	atRate := time.Duration(float64(p.bytes) / rate * float64(time.Second))
 	timeToWrite := float64(projectedFill) * float64(p.bytes) / float64(t.o.MemtableBytes)
@@ -503,7 +503,7 @@ func (t *Tree) projectedMemtableFillTime() time.Duration {
 	r := &t.pacing.readers
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	window := t.elapsed() - r.mu.at
+	window := t.timeSinceOpen() - r.mu.at
 	if window < rateWindow {
 		return r.mu.fillTime
 	}
@@ -557,7 +557,7 @@ type idleState struct {
 
 // noteWriteActivity takes the WAL bytes written since the last call, and postpones the idle state if writers are busy.
 func (t *Tree) noteWriteActivity(bytes uint64) {
-	now := t.elapsed()
+	now := t.timeSinceOpen()
 	busy := float64(bytes) > busyBytes*(now-t.activity.noted).Seconds()
 	t.activity.noted = now
 	if !busy {

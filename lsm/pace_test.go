@@ -36,7 +36,7 @@ func TestThrottle(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
 		tree.pacing.writers.rate.Store(1 << 20)
 		time.Sleep(time.Minute)
-		began := tree.elapsed()
+		began := tree.timeSinceOpen()
 		var all sync.WaitGroup
 		for range 8 {
 			all.Go(func() {
@@ -46,20 +46,20 @@ func TestThrottle(t *testing.T) {
 			})
 		}
 		all.Wait()
-		require.InDelta(t, 2, (tree.elapsed() - began).Seconds(), 0.05)
+		require.InDelta(t, 2, (tree.timeSinceOpen() - began).Seconds(), 0.05)
 		require.Positive(t, tree.stats.delays.Load())
 
 		tree.pacing.writers.rate.Store(1)
 		for range 5 {
-			began = tree.elapsed()
+			began = tree.timeSinceOpen()
 			tree.throttleWrite(1<<20, minPause)
-			require.LessOrEqual(t, tree.elapsed()-began, maxPause, "no write waits longer")
+			require.LessOrEqual(t, tree.timeSinceOpen()-began, maxPause, "no write waits longer")
 		}
 		tree.pacing.writers.rate.Store(1 << 20)
 		time.Sleep(2 * maxPause)
-		began = tree.elapsed()
+		began = tree.timeSinceOpen()
 		tree.throttleWrite(1, minPause)
-		require.Zero(t, tree.elapsed()-began, "what came too early is forgotten as well")
+		require.Zero(t, tree.timeSinceOpen()-began, "what came too early is forgotten as well")
 		require.NoError(t, tree.Close())
 	})
 }
@@ -70,7 +70,7 @@ func TestLazyWritersPauseSeldom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
 		tree.pacing.writers.rate.Store(rate)
-		began := tree.elapsed()
+		began := tree.timeSinceOpen()
 		var all sync.WaitGroup
 		for range writers {
 			all.Go(func() {
@@ -81,7 +81,7 @@ func TestLazyWritersPauseSeldom(t *testing.T) {
 		}
 		all.Wait()
 		due := writers * writes << 10 * time.Second / rate
-		require.InDelta(t, due, tree.elapsed()-began, float64(maxBacklog))
+		require.InDelta(t, due, tree.timeSinceOpen()-began, float64(maxBacklog))
 		require.Less(t, tree.stats.delays.Load(), uint64(writers*writes/100))
 		require.NoError(t, tree.Close())
 	})
@@ -95,7 +95,7 @@ func TestPacer(t *testing.T) {
 		took := func(debt uint64, writing bool, pressure float64) float64 {
 			tree.pacing.tablePressure.Store(math.Float64bits(pressure))
 			p := tree.newCompactionPacer(debt)
-			began := tree.elapsed()
+			began := tree.timeSinceOpen()
 			for range 128 {
 				if writing {
 					tree.stats.logBytes.Add(1)
@@ -104,7 +104,7 @@ func TestPacer(t *testing.T) {
 			}
 			p.done()
 			require.Zero(t, tree.pacing.reading.Load())
-			return (tree.elapsed() - began).Seconds()
+			return (tree.timeSinceOpen() - began).Seconds()
 		}
 		require.InDelta(t, minPaceTime.Seconds(), took(64<<20, true, 0), 0.1)
 		require.Less(t, took(1<<30, true, 0), 0.2)
@@ -313,7 +313,7 @@ func TestYieldsToReaders(t *testing.T) {
 			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
 			tree.space.refusingPuts.Store(c.tight)
 			p.paceAfterRead(paceBytes)
-			require.Equal(t, c.yields, tree.elapsed() > rateWindow, name)
+			require.Equal(t, c.yields, tree.timeSinceOpen() > rateWindow, name)
 		})
 	}
 }
@@ -391,8 +391,8 @@ func TestCompressedDebt(t *testing.T) {
 			tree.pacing.readers.reads[0].Add(busyReads)
 			p.paceAfterRead(paceBytes)
 		}
-		require.Greater(t, tree.elapsed(), maxPaceTime)
-		require.Less(t, tree.elapsed(), 10*maxPaceTime)
+		require.Greater(t, tree.timeSinceOpen(), maxPaceTime)
+		require.Less(t, tree.timeSinceOpen(), 10*maxPaceTime)
 	})
 }
 
@@ -404,9 +404,9 @@ func TestPacerTakesShortSteps(t *testing.T) {
 		tree.pacing.lastFillTime.Store(int64(time.Second))
 		p := tree.newCompactionPacer(minPacedBytes)
 		pauses := func(bytes int) bool {
-			began := tree.elapsed()
+			began := tree.timeSinceOpen()
 			p.paceAfterRead(bytes)
-			return tree.elapsed() > began
+			return tree.timeSinceOpen() > began
 		}
 		tree.stats.logBytes.Add(1)
 		require.False(t, pauses(paceBytes-stepBytes))

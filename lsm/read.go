@@ -29,10 +29,10 @@ type lookup struct {
 	foundInTable bool
 }
 
-// A semaphore limits concurrent reads of large blocks. holdLargeReadSlots releases the lookup's slots in that
+// A semaphore limits concurrent reads of large blocks. setHoldLargeReadSlots releases the lookup's slots in that
 // semaphore, and sets how long later reads hold theirs: while the block is in use if keep is true, and otherwise
 // only during the read.
-func (l *lookup) holdLargeReadSlots(keep bool) {
+func (l *lookup) setHoldLargeReadSlots(keep bool) {
 	l.releaseLargeReadSlots()
 	l.scratch[0].HoldLargeReadSlot, l.scratch[1].HoldLargeReadSlot = keep, keep
 }
@@ -103,8 +103,8 @@ func (l *lookup) searchMemtables(t *Tree, v *version, token uint64, key []byte) 
 	return newest
 }
 
-// beginUserRead searches the memtables, and counts the read for pacing and cache warming.
-func (l *lookup) beginUserRead(t *Tree, v *version, token uint64, key []byte) {
+// countReadAndSearchMemtables searches the memtables, and counts the read for pacing and cache warming.
+func (l *lookup) countReadAndSearchMemtables(t *Tree, v *version, token uint64, key []byte) {
 	t.pacing.readers.reads[l.slot].Add(1)
 	if m := l.searchMemtables(t, v, token, key); m != nil {
 		m.markTokenRead(token)
@@ -139,7 +139,7 @@ func (l *lookup) searchTables(t *Tree, v *version, token uint64, key []byte) err
 // already passed the table's filter.
 func (l *lookup) searchTable(t *Tree, v *version, f *tableFile, filterChecked bool, token uint64, key []byte) error {
 	l.releaseLargeReadSlots()
-	o, err := f.openWithReaderSlot(l.slot)
+	o, err := f.openUsingRCUShard(l.slot)
 	if err != nil {
 		return err
 	}
@@ -169,7 +169,7 @@ func (l *lookup) searchTable(t *Tree, v *version, f *tableFile, filterChecked bo
 // searchAll searches the memtables, the cache and the tables, and caches a result that came from tables. The cache
 // uses ticket to detect concurrent writes, so the caller must take it before acquiring v.
 func (l *lookup) searchAll(t *Tree, v *version, ticket cache.FillTicket, token uint64, key []byte) error {
-	l.beginUserRead(t, v, token, key)
+	l.countReadAndSearchMemtables(t, v, token, key)
 	if l.searchCache(t, v, token, key) {
 		return nil
 	}
@@ -261,8 +261,8 @@ func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool))
 		return ErrClosed
 	}
 	defer t.releaseVersion(v, l.slot)
-	l.holdLargeReadSlots(true)
-	defer l.holdLargeReadSlots(false)
+	l.setHoldLargeReadSlots(true)
+	defer l.setHoldLargeReadSlots(false)
 	err := l.searchAll(t, v, ticket, token, key)
 	if err == nil {
 		visit(l.r, l.found)
@@ -355,7 +355,7 @@ func (t *Tree) VisitManyInMemory(tokens []uint64, keys [][]byte, visit func(i in
 // searchMemory searches the memtables and the cache, and reports whether the result is complete without reading a
 // table.
 func (l *lookup) searchMemory(t *Tree, v *version, token uint64, key []byte) bool {
-	l.beginUserRead(t, v, token, key)
+	l.countReadAndSearchMemtables(t, v, token, key)
 	return !worst.Caches && (l.searchCache(t, v, token, key) || l.isResultFinal(t, v, token, nil))
 }
 
@@ -382,7 +382,7 @@ func (t *Tree) Latest(token uint64, visit func(Record)) {
 	defer t.releaseVersion(v, 0)
 	for _, m := range v.mems {
 		some := false
-		m.VisitToken(token, func(r Record) {
+		m.VisitRecordsWithToken(token, func(r Record) {
 			some = true
 			visit(r)
 		})
@@ -523,7 +523,7 @@ func (t *Tree) Prefetch(tokens ...uint64) {
 		// which also need that bitmap and the immutable memtables.
 		if read := v.mems[0].readBits.Load(); read != nil {
 			for _, token := range tokens {
-				prefetch.ForRead(read.Word(v.mems[0].readBitIndex(token)))
+				prefetch.ForRead(read.Word(v.mems[0].indexInReadBitmap(token)))
 			}
 			mems = v.mems
 		}

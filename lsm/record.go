@@ -66,7 +66,7 @@ func (t *Tree) mergeRecords(a, b Record) Record {
 		if c == 0 && !equalPlainRecords(&a, &b) {
 			// Two different writes should never share a dot (invariant I6). If they do, break the tie the same way
 			// on all replicas.
-			s := vclock.Join(plainRecordAsSet(&a), plainRecordAsSet(&b)).Siblings[0]
+			s := vclock.Join(plainRecordAsSiblingSet(&a), plainRecordAsSiblingSet(&b)).Siblings[0]
 			if !equalsSibling(&a, &s) {
 				return b
 			}
@@ -77,8 +77,8 @@ func (t *Tree) mergeRecords(a, b Record) Record {
 		}
 		return a
 	}
-	x := encodeAsSet(&a)
-	y := encodeAsSet(&b)
+	x := encodeAsSiblingSet(&a)
+	y := encodeAsSiblingSet(&b)
 	r := Record{Token: a.Token, Key: a.Key, Kind: Causal}
 	var err error
 	if t.o.Join != nil {
@@ -148,14 +148,14 @@ func equalsSibling(a *Record, s *vclock.Sibling) bool {
 	return (a.Kind == Tombstone) == s.Tombstone && a.Deadline == s.Deadline && bytes.Equal(a.Value, s.Value)
 }
 
-func plainRecordAsSet(r *Record) vclock.Set {
+func plainRecordAsSiblingSet(r *Record) vclock.Set {
 	return vclock.Plain(vclock.Sibling{Dot: r.Max, Tombstone: r.Kind == Tombstone, Deadline: r.Deadline, Value: r.Value})
 }
 
-// encodeAsSet returns the record as an encoded vclock.Set.
-func encodeAsSet(r *Record) []byte {
+// encodeAsSiblingSet returns the record as an encoded vclock.Set.
+func encodeAsSiblingSet(r *Record) []byte {
 	if r.Kind == Causal {
 		return r.Value
 	}
-	return vclock.AppendSet(nil, plainRecordAsSet(r))
+	return vclock.AppendSet(nil, plainRecordAsSiblingSet(r))
 }

@@ -28,9 +28,9 @@ type flushReserve struct {
 // minReserveCoverage is the memtable size for which an empty tree reserves disk space.
 const minReserveCoverage = 1 << 20
 
-// reserveBytes returns the disk space to reserve for flushing a memtable of n bytes. It adds a quarter for the
+// diskBytesForFlush returns the disk space to reserve for flushing a memtable of n bytes. It adds a quarter for the
 // worst-case growth of the tables, and space for a few manifest edits.
-func reserveBytes(n int64) int64 { return n + n/4 + 64<<10 }
+func diskBytesForFlush(memtableBytes int64) int64 { return memtableBytes + memtableBytes/4 + 64<<10 }
 
 func (t *Tree) flushReservePath() string { return path.Join(t.dir, base.ReserveName) }
 
@@ -43,19 +43,19 @@ func (t *Tree) largestMemtableSize() (n int64) {
 	return n
 }
 
-// minReserveCapacity returns the smallest memtable size to plan for when reserving disk space for a flush. That is
+// minFlushReserveCapacity returns the smallest memtable size to plan for when reserving disk space for a flush. That is
 // the current size, plus the bytes that asynchronous writers can add before the next commit.
-func (t *Tree) minReserveCapacity(memtableBytes int64) int64 {
+func (t *Tree) minFlushReserveCapacity(memtableBytes int64) int64 {
 	if t.o.Sync.async {
 		return max(memtableBytes, min(memtableBytes+t.space.maxBuffered.Load(), t.o.MemtableBytes))
 	}
 	return memtableBytes
 }
 
-// preferredReserveCapacity returns the memtable size to plan for when reserving disk space for a flush in advance.
+// preferredFlushReserveCapacity returns the memtable size to plan for when reserving disk space for a flush in advance.
 // It allows for the memtable to double in size, up to Options.MemtableBytes.
-func (t *Tree) preferredReserveCapacity(memtableBytes int64) int64 {
-	return t.minReserveCapacity(max(memtableBytes, min(max(2*memtableBytes, minReserveCoverage), t.o.MemtableBytes)))
+func (t *Tree) preferredFlushReserveCapacity(memtableBytes int64) int64 {
+	return t.minFlushReserveCapacity(max(memtableBytes, min(max(2*memtableBytes, minReserveCoverage), t.o.MemtableBytes)))
 }
 
 // createFlushReserve creates the reserve file. Only flushLoop calls it.
@@ -63,8 +63,8 @@ func (t *Tree) createFlushReserve() error {
 	r := &t.reserve
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
-	n := t.preferredReserveCapacity(t.largestMemtableSize())
-	if claimed := t.space.claimed.Load(); claimed > 0 && r.released.Load() && t.freeBytes()-claimed < reserveBytes(n) {
+	n := t.preferredFlushReserveCapacity(t.largestMemtableSize())
+	if claimed := t.space.claimed.Load(); claimed > 0 && r.released.Load() && t.freeBytes()-claimed < diskBytesForFlush(n) {
 		// Do not reserve space for flushes yet. A running compaction needs that space, and may free more when it
 		// finishes.
 		return ErrNoSpace
@@ -73,7 +73,7 @@ func (t *Tree) createFlushReserve() error {
 	if err != nil {
 		return err
 	}
-	if err := f.Allocate(0, reserveBytes(n)); err != nil {
+	if err := f.Allocate(0, diskBytesForFlush(n)); err != nil {
 		r.released.Store(errors.Is(err, ErrNoSpace))
 		return errors.Join(err, f.Close(), t.o.FS.Remove(t.flushReservePath()))
 	}
@@ -91,25 +91,25 @@ const reserveGrowthStep = 64 << 10
 // ensureFlushReserveFor reserves enough disk space to flush a memtable of n bytes. It does nothing while the
 // reserve file is missing, and returns ErrNoSpace if the volume is too full.
 func (t *Tree) ensureFlushReserveFor(n int64) error {
-	return t.extendFlushReserve(n, max(t.minReserveCapacity(n), min(t.minReserveCapacity(n)+reserveGrowthStep, t.o.MemtableBytes)))
+	return t.extendFlushReserve(n, max(t.minFlushReserveCapacity(n), min(t.minFlushReserveCapacity(n)+reserveGrowthStep, t.o.MemtableBytes)))
 }
 
 // extendFlushReserve grows the flush reserve if it is too small for a memtable of n bytes. It tries the wanted size
 // first, and then the required minimum.
 func (t *Tree) extendFlushReserve(n, wanted int64) error {
 	r := &t.reserve
-	if c := r.covers.Load(); c == 0 || t.minReserveCapacity(n) <= c {
+	if c := r.covers.Load(); c == 0 || t.minFlushReserveCapacity(n) <= c {
 		return nil
 	}
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
-	if r.file == nil || t.minReserveCapacity(n) <= r.covers.Load() {
+	if r.file == nil || t.minFlushReserveCapacity(n) <= r.covers.Load() {
 		return nil
 	}
-	have := reserveBytes(r.covers.Load())
+	have := diskBytesForFlush(r.covers.Load())
 	var err error
-	for _, want := range []int64{wanted, t.minReserveCapacity(n)} {
-		if err = r.file.Allocate(have, reserveBytes(want)-have); err == nil {
+	for _, want := range []int64{wanted, t.minFlushReserveCapacity(n)} {
+		if err = r.file.Allocate(have, diskBytesForFlush(want)-have); err == nil {
 			r.covers.Store(want)
 			return nil
 		}
@@ -132,7 +132,7 @@ func (t *Tree) growFlushReserveInAdvance() {
 	}
 	n = min(2*n, t.o.MemtableBytes)
 	spare := min(t.freeBytes(), -t.space.shortfall.Load()/spareDivisor)
-	if wanted := t.preferredReserveCapacity(n); reserveBytes(wanted)-reserveBytes(t.reserve.covers.Load()) < spare {
+	if wanted := t.preferredFlushReserveCapacity(n); diskBytesForFlush(wanted)-diskBytesForFlush(t.reserve.covers.Load()) < spare {
 		_ = t.extendFlushReserve(n, wanted) // The write path retries and reports any error.
 	}
 }
@@ -140,7 +140,7 @@ func (t *Tree) growFlushReserveInAdvance() {
 // isFlushReserveLow reports whether a memtable of n bytes will soon outgrow the disk space reserved for its flush.
 func (t *Tree) isFlushReserveLow(n int64) bool {
 	c := t.reserve.covers.Load()
-	return c > 0 && t.minReserveCapacity(min(2*n, t.o.MemtableBytes)) > c
+	return c > 0 && t.minFlushReserveCapacity(min(2*n, t.o.MemtableBytes)) > c
 }
 
 // prepareSegment preallocates the next WAL segment. It does nothing while no disk space is reserved for flushes,
@@ -238,7 +238,7 @@ func (t *Tree) shrinkFlushReserveForWAL(writeBytes int64) bool {
 		return false
 	}
 	covers := r.covers.Add(-surplus / 2)
-	return r.file.Truncate(reserveBytes(covers)) == nil
+	return r.file.Truncate(diskBytesForFlush(covers)) == nil
 }
 
 // shrinkFlushReserve reduces the disk space reserved for flushes to suit the current memtables.
@@ -246,7 +246,7 @@ func (t *Tree) shrinkFlushReserve() error {
 	r := &t.reserve
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
-	n := t.preferredReserveCapacity(t.largestMemtableSize())
+	n := t.preferredFlushReserveCapacity(t.largestMemtableSize())
 	if r.file == nil || n >= r.covers.Load() {
 		return nil
 	}
@@ -254,7 +254,7 @@ func (t *Tree) shrinkFlushReserve() error {
 	// Wake logLoop to check the reservation again. Writes accepted a moment ago may need the space that is being
 	// released.
 	t.queue.Signal()
-	return r.file.Truncate(reserveBytes(n))
+	return r.file.Truncate(diskBytesForFlush(n))
 }
 
 // closeFlushReserve shrinks the flush reserve to the size that the next Open needs. All background
@@ -265,7 +265,7 @@ func (t *Tree) closeFlushReserve() {
 		return
 	}
 	if n := max(t.largestMemtableSize(), min(minReserveCoverage, t.o.MemtableBytes)); n < r.covers.Load() {
-		_ = r.file.Truncate(reserveBytes(n)) // An oversized reserve is harmless.
+		_ = r.file.Truncate(diskBytesForFlush(n)) // An oversized reserve is harmless.
 	}
 	r.file.Close()
 }
@@ -281,9 +281,9 @@ const (
 	idleLogDivisor = 16
 )
 
-// shrinkLogAndReserve flushes the memtable if the WAL is oversized, and reduces the disk space that is
+// shrinkWALAndFlushReserve flushes the memtable if the WAL is oversized, and reduces the disk space that is
 // preallocated for new WAL segments and for flushes. samplingLoop calls it while the tree is idle.
-func (t *Tree) shrinkLogAndReserve() error {
+func (t *Tree) shrinkWALAndFlushReserve() error {
 	if !t.isLogOversized() {
 		return nil
 	}

@@ -37,7 +37,7 @@ func (r *rotationRequest) markFlushAwaited(m *memTable) {
 
 // rotateLog starts a new WAL segment and durably writes the given commit group at its start.
 func (t *Tree) rotateLog(group []byte) error {
-	i := LogInfo{Segment: t.log.Segment(), Bytes: t.log.Bytes()}
+	i := LogInfo{Segment: t.log.Segment(), Bytes: t.log.CurrentSegmentBytes()}
 	if err := t.beginSegment(group); err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (t *Tree) hasRotationRequests() (asked, forced bool) {
 // isFull reports whether the active memtable m must be replaced before another commit group is written. The size of
 // its WAL counts too: overwrites keep a memtable small, but lengthen the WAL that the next Open must replay.
 func (t *Tree) isFull(m *memTable) bool {
-	size := max(m.Bytes(), m.earlierLogBytes+t.log.Bytes())
+	size := max(m.Bytes(), m.earlierLogBytes+t.log.CurrentSegmentBytes())
 	noSegment := t.log.Segment() == 0 // The tree was opened on a full volume.
 	return size >= t.pacing.limit || m.segments > maxSegments || noSegment
 }
@@ -134,11 +134,11 @@ func (t *Tree) stallUntilFlush() {
 		i.Reason = "a slice has too many runs"
 	}
 	t.stats.stalls.Add(1)
-	began := t.elapsed()
+	began := t.timeSinceOpen()
 	notifyListener(t.o.Logger, t.o.Events.StallBegan, i)
-	t.syncBeforeWait()
+	t.syncWALBeforeBlocking()
 	<-t.flushEnded
-	i.Took = t.elapsed() - began
+	i.Took = t.timeSinceOpen() - began
 	t.stats.stalled.Add(uint64(i.Took))
 	notifyListener(t.o.Logger, t.o.Events.StallEnded, i)
 }
@@ -188,7 +188,7 @@ func (t *Tree) rotate(memtableFull bool) error {
 // memtable is not full, its age is only a lower bound on that time, and is recorded only if it exceeds the previous
 // value.
 func (t *Tree) noteMemtableFillTime(memtableFull bool) {
-	now := t.elapsed()
+	now := t.timeSinceOpen()
 	took := int64(now - t.pacing.rotatedAt)
 	if memtableFull || took > t.pacing.lastFillTime.Load() {
 		t.pacing.lastFillTime.Store(took)

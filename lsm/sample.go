@@ -30,23 +30,23 @@ const (
 	minStrata    = 4
 	maxStrata    = 16
 	minReadBytes = 8 << 10
-	// memSampleTokens is the number of tokens sampled from each memtable.
-	memSampleTokens = 2048
+	// memtableSampleTokens is the number of tokens sampled from each memtable.
+	memtableSampleTokens = 2048
 )
 
-// A memSample describes how the records of a memtable are distributed over tokens.
-type memSample struct {
+// A memtableSample describes how the records of a memtable are distributed over tokens.
+type memtableSample struct {
 	tokens  []uint64 // ascending
 	bytes   float64  // bytes that each sampled token represents
 	records float64  // records that each sampled token represents
 }
 
 // sampleMemtables returns a sample of each memtable that has records.
-func (v *version) sampleMemtables() (all []memSample) {
+func (v *version) sampleMemtables() (all []memtableSample) {
 	for _, m := range v.mems {
-		tokens := m.SampleTokens(memSampleTokens)
+		tokens := m.SampleTokens(memtableSampleTokens)
 		if n := float64(len(tokens)); n > 0 {
-			all = append(all, memSample{tokens: tokens, bytes: float64(m.size()) / n, records: float64(m.Count()) / n})
+			all = append(all, memtableSample{tokens: tokens, bytes: float64(m.size()) / n, records: float64(m.Count()) / n})
 		}
 	}
 	return all
@@ -54,7 +54,7 @@ func (v *version) sampleMemtables() (all []memSample) {
 
 // countUpTo returns how many sampled tokens are less than or equal to the given token. Between two sampled tokens,
 // the count is interpolated to account for the records that were not sampled.
-func (m *memSample) countUpTo(token uint64) float64 {
+func (m *memtableSample) countUpTo(token uint64) float64 {
 	n := sort.Search(len(m.tokens), func(i int) bool { return m.tokens[i] > token })
 	if n == 0 || n == len(m.tokens) {
 		return float64(n)
@@ -66,7 +66,7 @@ func (m *memSample) countUpTo(token uint64) float64 {
 type tokenDistribution struct {
 	span base.Span
 	runs []*run
-	mems []memSample
+	mems []memtableSample
 }
 
 // sizeUpTo estimates the bytes and the records of the keyspace slice whose tokens are at most token.
@@ -110,16 +110,16 @@ func (d *tokenDistribution) quantile(q, tolerance float64) uint64 {
 	return rest.Lo
 }
 
-// quantileSpan divides the data into n equal parts and returns the token range of part i. It returns false if the
+// tokenRangeOfPart divides the data into n equal parts and returns the token range of part i. It returns false if the
 // range is empty, which happens when one large record spans several parts.
-func (d *tokenDistribution) quantileSpan(i, n uint64) (base.Span, bool) {
-	width := 1 / float64(n)
+func (d *tokenDistribution) tokenRangeOfPart(part, numParts uint64) (base.Span, bool) {
+	width := 1 / float64(numParts)
 	tolerance := width / 64
-	span := base.Span{Lo: d.quantile(float64(i)*width, tolerance), Hi: d.span.Hi}
-	if i == n-1 {
+	span := base.Span{Lo: d.quantile(float64(part)*width, tolerance), Hi: d.span.Hi}
+	if part == numParts-1 {
 		return span, true
 	}
-	next := d.quantile(float64(i+1)*width, tolerance)
+	next := d.quantile(float64(part+1)*width, tolerance)
 	span.Hi = next - 1
 	return span, next > span.Lo
 }
@@ -148,7 +148,7 @@ func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Spa
 		// Choose where to sample within this part of the data, as a fraction from 0 to 1. Multiples of irrational
 		// numbers spread the fractions evenly, both over successive samples and over the parts.
 		_, place := math.Modf(float64(n)*math.Phi + float64(i)*math.Sqrt2)
-		if span, ok := d.quantileSpan(i*cells+uint64(place*float64(cells)), strata*cells); ok {
+		if span, ok := d.tokenRangeOfPart(i*cells+uint64(place*float64(cells)), strata*cells); ok {
 			spans = append(spans, span)
 		}
 	}

@@ -79,7 +79,7 @@ type sampler struct {
 	tree    *Tree
 	version *version
 	spans   base.Spans
-	sources []blockSource // the version's memtables, then the tables
+	sources []tableOrMemtable // the version's memtables, then the tables
 	strata  []*stratum
 	blocks  int // total number of blocks in all strata
 	// skipsRecords is set if the tree is so large that only some records of each sampled block are visited.
@@ -115,10 +115,10 @@ func (t *Tree) Sample(ctx context.Context, want Sample) error {
 		records += uint64(m.Count())
 		bytes += uint64(m.size())
 	}
-	var tables []blockSource
+	var tables []tableOrMemtable
 	for _, r := range slices.Concat(v.slices[:]...) {
 		for _, f := range r.tablesBetween(s.spans[0].Lo, s.spans[len(s.spans)-1].Hi) {
-			tables = append(tables, blockSource{table: f})
+			tables = append(tables, tableOrMemtable{table: f})
 			records += f.Count
 			bytes += f.RawBytes
 		}
@@ -133,11 +133,11 @@ func (t *Tree) Sample(ctx context.Context, want Sample) error {
 		s.sources = append(s.sources, newMemtableSource(view))
 	}
 	s.sources = append(s.sources, tables...)
-	listedShare, err := s.groupBlocksIntoStrata()
+	examinedFraction, err := s.groupBlocksIntoStrata()
 	if err != nil {
 		return err
 	}
-	return s.readStrata(listedShare)
+	return s.readStrata(examinedFraction)
 }
 
 // checkStopped returns an error if the caller has given up or the tree is closing.
@@ -207,15 +207,15 @@ func (x *stratum) add(id blockID) {
 	}
 }
 
-// budgetWeight returns the weight that the stratum gets when the sampling budget is divided (Neyman allocation). The
+// samplingBudgetWeight returns the weight that the stratum gets when the sampling budget is divided (Neyman allocation). The
 // weight grows with the number of blocks and with their size, blockBytes.
-func (x *stratum) budgetWeight(blockBytes float64) float64 {
+func (x *stratum) samplingBudgetWeight(blockBytes float64) float64 {
 	return float64(x.count) * blockBytes * math.Sqrt(2*seekWork+blockBytes/bytesPerWork)
 }
 
 // groupBlocksIntoStrata reads the table indexes and groups similar blocks into s.strata. If there is no time to read all of the
 // indexes, it reads evenly spread sections of them. It returns the fraction of all blocks that it has examined.
-func (s *sampler) groupBlocksIntoStrata() (listedShare float64, err error) {
+func (s *sampler) groupBlocksIntoStrata() (examinedFraction float64, err error) {
 	total := 0
 	for i := range s.sources {
 		total += s.sources[i].estimatedBlocks()
@@ -234,8 +234,8 @@ func (s *sampler) groupBlocksIntoStrata() (listedShare float64, err error) {
 	began := work.Now()
 	for i := range bitReversedIndexes(len(sections)) {
 		took := work.Since(began)
-		if listedShare > 0 && (took > s.MaxTime/3 || (took > s.Time/3 && listed >= minSections)) {
-			return listedShare, nil
+		if examinedFraction > 0 && (took > s.MaxTime/3 || (took > s.Time/3 && listed >= minSections)) {
+			return examinedFraction, nil
 		}
 		section := sections[i]
 		source := &s.sources[section.source]
@@ -243,7 +243,7 @@ func (s *sampler) groupBlocksIntoStrata() (listedShare float64, err error) {
 		if err := cmp.Or(err, s.checkStopped()); err != nil {
 			return 0, err
 		}
-		for b, class := range classifyBlocks(blocks) {
+		for b, class := range classifyBlocksBySizeAndSpan(blocks) {
 			if len(s.spans.Overlapping(b.Span)) == 0 {
 				continue
 			}
@@ -255,7 +255,7 @@ func (s *sampler) groupBlocksIntoStrata() (listedShare float64, err error) {
 			s.blocks++
 		}
 		listed++
-		listedShare += float64(source.estimatedBlocks()) / float64(section.parts) / float64(total)
+		examinedFraction += float64(source.estimatedBlocks()) / float64(section.parts) / float64(total)
 	}
 	return 1, nil
 }
@@ -267,10 +267,10 @@ const (
 	blockClasses = sizeClasses * widthClasses * 2
 )
 
-// classifyBlocks yields each of the given consecutive blocks with a class number, which similar blocks share. The
+// classifyBlocksBySizeAndSpan yields each of the given consecutive blocks with a class number, which similar blocks share. The
 // class depends on the width of a block's token range as well as on its size on disk. The width reveals a large
 // value that compresses well: such a value is alone in its block, so the block spans few tokens.
-func classifyBlocks(blocks []table.BlockInfo) iter.Seq2[table.BlockInfo, int] {
+func classifyBlocksBySizeAndSpan(blocks []table.BlockInfo) iter.Seq2[table.BlockInfo, int] {
 	groupClass := func(b table.BlockInfo) int {
 		if isWithinKeyGroup(b.Lo, b.Hi) {
 			return 1
@@ -305,17 +305,17 @@ func classifyBlocks(blocks []table.BlockInfo) iter.Seq2[table.BlockInfo, int] {
 
 // readStrata samples each stratum (a set of similar blocks). It starts with the smallest strata, so that larger
 // ones can use any budget that is left over.
-func (s *sampler) readStrata(listedShare float64) error {
+func (s *sampler) readStrata(examinedFraction float64) error {
 	s.readingBegan = work.Now()
 	slices.SortStableFunc(s.strata, func(a, b *stratum) int {
-		return cmp.Compare(a.budgetWeight(a.blockBytes), b.budgetWeight(b.blockBytes))
+		return cmp.Compare(a.samplingBudgetWeight(a.blockBytes), b.samplingBudgetWeight(b.blockBytes))
 	})
 	for i, x := range s.strata {
 		read, err := s.readStratum(x, s.strata[i+1:])
 		if err != nil {
 			return err
 		}
-		s.EndStratum(float64(x.count) / float64(read) / listedShare)
+		s.EndStratum(float64(x.count) / float64(read) / examinedFraction)
 	}
 	return nil
 }
@@ -327,7 +327,7 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 	blocksLeft := x.count
 	for _, other := range later {
 		blocksLeft += other.count
-		laterImportance += other.budgetWeight(other.blockBytes)
+		laterImportance += other.samplingBudgetWeight(other.blockBytes)
 	}
 	// Guarantee each stratum a minimum number of block reads, in proportion to its block count. The largest strata
 	// are sampled last, when the budget may already be used up.
@@ -345,7 +345,7 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 		// Two thirds of the budget are divided by weight. The rest is divided equally, so that an underestimated
 		// stratum still gets enough reads to reveal its true block size.
 		squaredBytes += float64(bytes) * float64(bytes)
-		importance := x.budgetWeight(max(x.blockBytes, math.Sqrt(squaredBytes/float64(read))))
+		importance := x.samplingBudgetWeight(max(x.blockBytes, math.Sqrt(squaredBytes/float64(read))))
 		share := (2*importance/(importance+laterImportance) + 1/float64(1+len(later))) / 3
 		spent := float64(s.workDone - workBefore)
 		if spent >= share*(spent+s.remainingWorkBudget()) && (float64(read) >= minBlocks || work.Since(deadline) > 0) {

@@ -22,8 +22,8 @@ const (
 	maxRecordWeight = 16
 )
 
-// A blockSource is either a table, or a memtable that is divided into blocks like a table.
-type blockSource struct {
+// A tableOrMemtable is either a table, or a memtable that is divided into blocks like a table.
+type tableOrMemtable struct {
 	table *tableFile
 
 	view   *memtable.View
@@ -31,8 +31,8 @@ type blockSource struct {
 	starts []int // index of each memtable block's first record, followed by view.Len()
 }
 
-func newMemtableSource(view *memtable.View) blockSource {
-	b := blockSource{view: view}
+func newMemtableSource(view *memtable.View) tableOrMemtable {
+	b := tableOrMemtable{view: view}
 	for i := range view.Len() {
 		r := view.At(i)
 		size := uint64(len(r.Key) + len(r.Value))
@@ -49,7 +49,7 @@ func newMemtableSource(view *memtable.View) blockSource {
 }
 
 // estimatedBlocks returns roughly how many blocks the source has, without I/O.
-func (b *blockSource) estimatedBlocks() int {
+func (b *tableOrMemtable) estimatedBlocks() int {
 	if b.table == nil {
 		return len(b.blocks)
 	}
@@ -58,7 +58,7 @@ func (b *blockSource) estimatedBlocks() int {
 
 // appendBlocks appends one section of the source's block list to dst. For example, part = 0 and parts = 4 select
 // the first quarter.
-func (b *blockSource) appendBlocks(dst []table.BlockInfo, part, parts int, scratch *table.Scratch) ([]table.BlockInfo, error) {
+func (b *tableOrMemtable) appendBlocks(dst []table.BlockInfo, part, parts int, scratch *table.Scratch) ([]table.BlockInfo, error) {
 	if b.table == nil {
 		n := len(b.blocks)
 		return append(dst, b.blocks[n*part/parts:n*(part+1)/parts]...), nil
@@ -72,7 +72,7 @@ func (b *blockSource) appendBlocks(dst []table.BlockInfo, part, parts int, scrat
 }
 
 // visitBlock calls visit for each record of a block.
-func (b *blockSource) visitBlock(number int, scratch *table.Scratch, visit func(*Record)) error {
+func (b *tableOrMemtable) visitBlock(number int, scratch *table.Scratch, visit func(*Record)) error {
 	if b.table != nil {
 		return b.table.withReader(func(r table.Reader) error { return r.VisitBlock(number, scratch, visit) })
 	}
@@ -113,7 +113,7 @@ func (s *sampler) readBlock(id blockID) (blockBytes int, err error) {
 		}
 		s.workDone++
 		var isNewest bool
-		isNewest, err = s.mergeIfNewest(r, source)
+		isNewest, err = s.mergeOlderRecordsIfNewest(r, source)
 		if isNewest {
 			s.Visit(r, int64(weight))
 		}
@@ -122,10 +122,10 @@ func (s *sampler) readBlock(id blockID) (blockBytes int, err error) {
 	return blockBytes, cmp.Or(readErr, err)
 }
 
-// mergeIfNewest reports whether r, which comes from source, is the newest record of its key. If so, it merges the
+// mergeOlderRecordsIfNewest reports whether r, which comes from source, is the newest record of its key. If so, it merges the
 // key's other records into r. Of several equally new records, only the one that a lookup would find first counts as
 // the newest.
-func (s *sampler) mergeIfNewest(r *Record, source *blockSource) (bool, error) {
+func (s *sampler) mergeOlderRecordsIfNewest(r *Record, source *tableOrMemtable) (bool, error) {
 	own := *r
 	passedSource := false
 	isPreferred := func(other Record) bool { return own.Max.Less(other.Max) || (own.Max == other.Max && !passedSource) }

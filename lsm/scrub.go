@@ -80,10 +80,10 @@ func (f *tableFile) scrub(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	since := f.t.elapsed()
+	since := f.t.timeSinceOpen()
 	err = r.Verify(func(n int) error {
-		err := f.t.paceScrub(ctx, n, f.t.elapsed()-since)
-		since = f.t.elapsed()
+		err := f.t.paceScrub(ctx, n, f.t.timeSinceOpen()-since)
+		since = f.t.timeSinceOpen()
 		return err
 	})
 	return f.noteReadError(errors.Join(err, r.release()))
@@ -100,7 +100,7 @@ func (t *Tree) paceScrub(ctx context.Context, n int, worked time.Duration) error
 		return ctx.Err()
 	}
 	wait := time.Duration(float64(n) / float64(t.o.ScrubBytesPerSecond) * float64(time.Second))
-	timer := time.NewTimer(max(wait, t.backgroundPause(worked)))
+	timer := time.NewTimer(max(wait, t.backgroundPauseDuration(worked)))
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -116,18 +116,18 @@ func (t *Tree) paceScrub(ctx context.Context, n int, worked time.Duration) error
 // is interrupted.
 func (t *Tree) resumeScrub(remaining scrubProgress, hasProgressFile bool) error {
 	saved := remaining
-	savedAt := t.elapsed()
+	savedAt := t.timeSinceOpen()
 	save := func() {
 		if remaining != saved {
 			t.saveScrubProgress(remaining)
 			saved = remaining
-			savedAt = t.elapsed()
+			savedAt = t.timeSinceOpen()
 			hasProgressFile = true
 		}
 	}
 	err := t.scrub(context.Background(), remaining, func(id uint64) {
 		remaining.next = id + 1
-		if t.elapsed()-savedAt >= saveScrubEvery {
+		if t.timeSinceOpen()-savedAt >= saveScrubEvery {
 			save()
 		}
 	})
@@ -202,7 +202,7 @@ func (t *Tree) unpin(f *tableFile) {
 	if f.versions.Add(-1) == 0 {
 		dead = append(dead, f)
 	}
-	t.unrefAndQueueUnusedTables(dead)
+	t.noteVersionOrPinReleased(dead)
 }
 
 // saveScrubEvery is how often a background scrub saves its progress. A small tree finishes sooner, so its scrub

@@ -75,7 +75,7 @@ func TestOpenWithLessMemory(t *testing.T) {
 			lock, err := disk.Lock("db/" + base.LockName)
 			require.NoError(t, err)
 			before := heap()
-			tree, err := openLocked("db", o, lock)
+			tree, err := openInLockedDir("db", o, lock)
 			require.NoError(t, err)
 			grown, inMemory := most-before, tree.largestMemtableSize()
 			opening = false

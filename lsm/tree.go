@@ -66,8 +66,8 @@ type Tree struct {
 	log            *wal.Writer
 	recoveredTail  []byte // last records of the old WAL, if Open had no space to copy them to a new segment
 	sync           syncTimer
-	severalWriters bool      // the last commit group had more than one batch
-	lastFlush      lastFlush // the flush that Close waits for; read after logLoop has exited
+	severalWriters bool         // the last commit group had more than one batch
+	flushOnClose   flushOnClose // the flush that Close waits for; read after logLoop has exited
 
 	manifest *manifest.Manifest
 	editLock chan struct{} // capacity 1: serializes manifest edits
@@ -114,7 +114,7 @@ type Tree struct {
 		slicesToErase     []int                      // keyspace slices that Erase calls are waiting for
 		busy              map[*run]bool              // runs that are being compacted or moved
 		bottoms           int                        // number of running bottom compactions
-		garbage           []sliceGarbage             // estimated garbage in each keyspace slice
+		garbage           []estimatedGarbageShare    // estimated garbage in each keyspace slice
 		expiries          []int64                    // times when large amounts of data expire, in Unix milliseconds
 		groupGarbage      map[uint64]keyGroupGarbage // keyed by the first token of each key group
 		dueGroups         []keyGroupGarbage          // key groups scheduled for compaction
@@ -289,8 +289,8 @@ const (
 	longLogBytes  = 32 << 20
 )
 
-// A lastFlush is the flush that Close waits for.
-type lastFlush struct {
+// A flushOnClose is the flush that Close waits for.
+type flushOnClose struct {
 	// flushed is closed when the flush completes, and refused when it runs out of space. Both are nil if Close does
 	// not flush.
 	flushed, refused <-chan struct{}
@@ -314,7 +314,7 @@ func (t *Tree) beginFlushOnClose() {
 	err := t.rotate(false)
 	switch {
 	case err == nil:
-		t.lastFlush = lastFlush{m.flushed, refused}
+		t.flushOnClose = flushOnClose{m.flushed, refused}
 	case t.log.Err() != nil:
 		t.fail(err)
 	}
@@ -323,12 +323,12 @@ func (t *Tree) beginFlushOnClose() {
 // awaitFlushOnClose waits for the flush started by beginFlushOnClose. If the flush runs out of space, the records stay in
 // the WAL.
 func (t *Tree) awaitFlushOnClose() {
-	if t.lastFlush.flushed == nil {
+	if t.flushOnClose.flushed == nil {
 		return
 	}
 	select {
-	case <-t.lastFlush.flushed:
-	case <-t.lastFlush.refused:
+	case <-t.flushOnClose.flushed:
+	case <-t.flushOnClose.refused:
 	case <-t.failed:
 	}
 }

@@ -89,7 +89,7 @@ func nameEmptySegment(t *testing.T) (disk *vfs.Mem, c content, name string) {
 	require.NoError(t, err)
 	lock, err := disk.Lock("db/" + base.LockName)
 	require.NoError(t, err)
-	tree, err := openLocked("db", o, lock)
+	tree, err := openInLockedDir("db", o, lock)
 	require.NoError(t, err)
 	tree.active.Load().firstSegment = segment
 	broken := brokenRules(func() {

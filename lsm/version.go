@@ -65,8 +65,8 @@ func (m *memTable) mayHaveDotAbove(d vclock.Dot) bool {
 // large pieces that may be mostly empty.
 func (m *memTable) size() int64 { return min(m.Bytes(), m.logBytes.Load()) }
 
-// appendTo appends all records, encoded for the log.
-func (m *memTable) appendTo(dst []byte) []byte {
+// appendEncodedRecords appends all records, encoded for the log.
+func (m *memTable) appendEncodedRecords(dst []byte) []byte {
 	v := m.View(0, math.MaxUint64)
 	defer v.Close()
 	for i := range v.Len() {
@@ -227,21 +227,21 @@ func (t *Tree) freeVersionIfUnused(v *version) {
 			dead = append(dead, f)
 		}
 	}
-	t.unrefAndQueueUnusedTables(dead)
+	t.noteVersionOrPinReleased(dead)
 }
 
-// unrefAndQueueUnusedTables is called when a version is freed or a table is unpinned. It decrements t.mu.versions,
+// noteVersionOrPinReleased is called when a version is freed or a table is unpinned. It decrements t.mu.versions,
 // which counts both live versions and pins. It also queues the given unreferenced tables for compactLoop to
 // discard.
-func (t *Tree) unrefAndQueueUnusedTables(dead []*tableFile) {
+func (t *Tree) noteVersionOrPinReleased(unusedTables []*tableFile) {
 	t.mu.Lock()
-	t.mu.unusedTables = append(t.mu.unusedTables, dead...)
+	t.mu.unusedTables = append(t.mu.unusedTables, unusedTables...)
 	t.mu.versions--
 	last := t.mu.versions == 0
 	t.mu.Unlock()
 	if last {
 		close(t.versionsReleased)
-	} else if len(dead) > 0 {
+	} else if len(unusedTables) > 0 {
 		wake(t.compactSignal)
 	}
 }
@@ -278,8 +278,8 @@ func (t *Tree) installVersion(f func(v *version)) {
 	}
 }
 
-// copyRangesFrom sets the version's damaged and dropped ranges from the manifest state.
-func (v *version) copyRangesFrom(state *manifest.State) {
+// setDamagedAndDroppedRanges sets the version's damaged and dropped ranges from the manifest state.
+func (v *version) setDamagedAndDroppedRanges(state *manifest.State) {
 	v.damaged = nil
 	for _, d := range state.Damaged {
 		v.damaged = append(v.damaged, damagedRange(d))

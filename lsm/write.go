@@ -107,7 +107,7 @@ func (t *Tree) Submit(batch []Record, done func(error)) {
 		return
 	}
 	if t.logBlocked.Load() {
-		done(t.logFullError())
+		done(t.walFullError())
 		return
 	}
 	if err := t.queue.Append(wal.Entry{Batch: batch, Done: done}); err != nil {
@@ -141,7 +141,7 @@ func (t *Tree) TryApply(batch []Record) (tried bool, err error) {
 		return true, err
 	}
 	if t.logBlocked.Load() {
-		return true, t.logFullError()
+		return true, t.walFullError()
 	}
 	if err := t.appendAsync(batch); err != nil {
 		return true, err
@@ -172,7 +172,7 @@ func (t *Tree) apply(batch []Record, sync bool, w *writeWaiter) error {
 func (t *Tree) applyDurably(e wal.Entry, w *writeWaiter) error {
 	for {
 		if t.logBlocked.Load() {
-			return t.logFullError()
+			return t.walFullError()
 		}
 		leads, err := t.enqueue(e)
 		if errors.Is(err, ErrOverloaded) {
@@ -269,9 +269,9 @@ func (t *Tree) validateRecord(r *Record) error {
 //
 // Memtables are searched for the key. Tables are read only if r.Exact is set. Otherwise a table's highest dot is
 // used, which may belong to another key. Lost or unreadable tables are assumed to contain the key.
-func (v *version) findNewerDot(t *Tree, r *Record, inActive vclock.Dot) vclock.Dot {
-	inMemory := higherDot(inActive, v.newerDotInImmutableMemtables(r))
-	bound := v.newerDotBoundFromTables(t, r)
+func (v *version) findNewerDot(t *Tree, r *Record, activeMemtableDot vclock.Dot) vclock.Dot {
+	inMemory := higherDot(activeMemtableDot, v.newerDotInImmutableMemtables(r))
+	bound := v.estimateNewerDotInTables(t, r)
 	rough := higherDot(inMemory, bound)
 	switch {
 	case !r.Exact || rough.IsZero():
@@ -325,9 +325,9 @@ func (v *version) maxNewerDotInDamagedRanges(r *Record) (bound vclock.Dot) {
 	return bound
 }
 
-// newerDotBoundFromTables finds the first table that may hold a newer version of r's key, and returns that table's
+// estimateNewerDotInTables finds the first table that may hold a newer version of r's key, and returns that table's
 // highest dot (write ID). It returns zero if there is no such table. It does no I/O.
-func (v *version) newerDotBoundFromTables(t *Tree, r *Record) vclock.Dot {
+func (v *version) estimateNewerDotInTables(t *Tree, r *Record) vclock.Dot {
 	if worst.Bounds && (r.Token^r.Max.Stamp>>16)&1 == 1 && r.Token < FirstSystemToken {
 		return vclock.Dot{Stamp: r.Max.Stamp + 1, Actor: LocalActor}
 	}
@@ -416,7 +416,7 @@ func (t *Tree) mayReadTables(batch []Record) bool {
 	}
 	defer t.releaseVersion(v, slot)
 	for i := range batch {
-		if r := &batch[i]; r.Exact && (r.Kind == Causal || !v.newerDotBoundFromTables(t, r).IsZero()) {
+		if r := &batch[i]; r.Exact && (r.Kind == Causal || !v.estimateNewerDotInTables(t, r).IsZero()) {
 			return true
 		}
 	}

@@ -187,7 +187,7 @@ func (d *Diff) handleLeafPartsReply(asked *diffRequest, reply []byte, found func
 	if n <= 0 || answered == 0 || answered > uint64(len(asked.indexes)) {
 		return fmt.Errorf("%w: %d slices answered of %d", ErrMalformed, answered, len(asked.indexes))
 	}
-	s := leafSelection{leaf: d.tree.shape.leafRange(asked.leaf), salt: d.salt, span: asked.span, indexes: asked.indexes[:answered]}
+	s := leafRecordSubset{leaf: d.tree.shape.leafRange(asked.leaf), salt: d.salt, span: asked.span, indexes: asked.indexes[:answered]}
 	entries, parts, rest, err := decodeLeafContents(reply[n:], &s)
 	if err != nil {
 		return err
@@ -215,7 +215,7 @@ func rejectTrailingBytes(reply []byte) error {
 
 // compareLeafContents compares the selected local records with the peer's reply for a leaf. The reply lists either
 // the records or, for an oversized leaf, one digest per part.
-func (d *Diff) compareLeafContents(leaf uint32, s *leafSelection, theirs []listedRecord, theirParts []uint64, found func(Difference)) error {
+func (d *Diff) compareLeafContents(leaf uint32, s *leafRecordSubset, theirs []recordFingerprint, theirParts []uint64, found func(Difference)) error {
 	var differ bool
 	var err error
 	if theirParts != nil {
@@ -229,7 +229,7 @@ func (d *Diff) compareLeafContents(leaf uint32, s *leafSelection, theirs []liste
 	return err
 }
 
-func (d *Diff) compareLeafParts(leaf uint32, s *leafSelection, theirs []uint64) (differ bool, err error) {
+func (d *Diff) compareLeafParts(leaf uint32, s *leafRecordSubset, theirs []uint64) (differ bool, err error) {
 	mine := newLeafPartDigests(s.digestRange())
 	if err := s.scanRecords(d.read, mine.add); err != nil {
 		return false, err
@@ -252,11 +252,11 @@ func (d *Diff) compareLeafParts(leaf uint32, s *leafSelection, theirs []uint64) 
 
 // compareRecords reports each record that only one side has. It sorts the peer's records in place and streams the
 // local records, so its memory use depends only on len(theirs).
-func (d *Diff) compareRecords(s *leafSelection, theirs []listedRecord, found func(Difference)) (differ bool, err error) {
-	slices.SortFunc(theirs, listedRecord.compare)
+func (d *Diff) compareRecords(s *leafRecordSubset, theirs []recordFingerprint, found func(Difference)) (differ bool, err error) {
+	slices.SortFunc(theirs, recordFingerprint.compare)
 	matched := make([]bool, len(theirs))
-	err = s.scanRecords(d.read, func(e listedRecord, _ Digest) {
-		if i, ok := slices.BinarySearchFunc(theirs, e, listedRecord.compare); ok {
+	err = s.scanRecords(d.read, func(e recordFingerprint, _ Digest) {
+		if i, ok := slices.BinarySearchFunc(theirs, e, recordFingerprint.compare); ok {
 			matched[i] = true
 			return
 		}
@@ -275,7 +275,7 @@ func (d *Diff) compareRecords(s *leafSelection, theirs []listedRecord, found fun
 	return differ, nil
 }
 
-func (e listedRecord) compare(f listedRecord) int {
+func (e recordFingerprint) compare(f recordFingerprint) int {
 	return cmp.Or(cmp.Compare(e.token, f.token), cmp.Compare(e.saltedDigest, f.saltedDigest))
 }
 

@@ -193,7 +193,7 @@ func (t *Tree) appendLeavesReply(dst []byte, q *diffRequest, read Reader) ([]byt
 }
 
 func (t *Tree) appendLeafPartsReply(dst []byte, q *diffRequest, read Reader) ([]byte, error) {
-	s := leafSelection{leaf: t.shape.leafRange(q.leaf), salt: q.salt, span: q.span, indexes: q.indexes}
+	s := leafRecordSubset{leaf: t.shape.leafRange(q.leaf), salt: q.salt, span: q.span, indexes: q.indexes}
 	entries, parts, err := s.listRecords(read)
 	if err != nil {
 		return dst, err
@@ -202,7 +202,7 @@ func (t *Tree) appendLeafPartsReply(dst []byte, q *diffRequest, read Reader) ([]
 	return appendLeafContents(dst, &s, entries, parts), nil
 }
 
-func appendLeafContents(dst []byte, s *leafSelection, entries []listedRecord, parts *leafPartDigests) []byte {
+func appendLeafContents(dst []byte, s *leafRecordSubset, entries []recordFingerprint, parts *leafPartDigests) []byte {
 	if parts != nil {
 		dst = append(dst, 1)
 		for _, d := range parts.chains {
@@ -227,7 +227,7 @@ func tokenOffsetWidth(leaf Range) int { return (bits.Len64(leaf.Hi-leaf.Lo) + 7)
 // decodeLeafContents decodes the peer's reply for one Merkle leaf from the start of data. It normally returns the
 // requested records. If there were too many to list, the peer has divided them into parts, and decodeLeafContents
 // returns the salted digest of each part instead.
-func decodeLeafContents(data []byte, s *leafSelection) (entries []listedRecord, parts []uint64, rest []byte, err error) {
+func decodeLeafContents(data []byte, s *leafRecordSubset) (entries []recordFingerprint, parts []uint64, rest []byte, err error) {
 	head, n := binary.Uvarint(data)
 	data = data[max(n, 0):]
 	width := tokenOffsetWidth(s.leaf)
@@ -251,12 +251,12 @@ func decodeLeafContents(data []byte, s *leafSelection) (entries []listedRecord, 
 		}
 		return nil, parts, rest, nil
 	}
-	entries = make([]listedRecord, count)
+	entries = make([]recordFingerprint, count)
 	for i := range entries {
 		var b [8]byte
 		copy(b[8-width:], body[i*each:i*each+width])
 		offset := binary.BigEndian.Uint64(b[:])
-		e := listedRecord{s.leaf.Lo + offset, binary.BigEndian.Uint64(body[i*each+width:])}
+		e := recordFingerprint{s.leaf.Lo + offset, binary.BigEndian.Uint64(body[i*each+width:])}
 		if offset > s.leaf.Hi-s.leaf.Lo || !s.contains(e.saltedDigest) {
 			return nil, nil, nil, fmt.Errorf("%w: listing of tokens %x to %x has %x, short %x",
 				ErrMalformed, s.leaf.Lo, s.leaf.Hi, e.token, e.saltedDigest)

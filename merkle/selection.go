@@ -16,12 +16,12 @@ type Reader func(lo, hi uint64, each func(token uint64, d Digest)) error
 // Slices is the number of parts into which a leaf is split if it has too many records to list in one reply.
 const Slices = 4096
 
-// A leafSelection is a subset of a Merkle leaf's records. It lets a leaf that is too large for one reply be
+// A leafRecordSubset is a subset of a Merkle leaf's records. It lets a leaf that is too large for one reply be
 // compared piece by piece.
 //
 // Records are assigned to parts by their salted digests. Writers cannot predict those, so the parts are of similar
 // size even if all tokens collide.
-type leafSelection struct {
+type leafRecordSubset struct {
 	leaf Range
 	salt Salt
 	span Range
@@ -30,11 +30,11 @@ type leafSelection struct {
 	indexes []uint32
 }
 
-func selectWholeLeaf(leaf Range, salt Salt) leafSelection {
-	return leafSelection{leaf: leaf, salt: salt, span: Range{0, math.MaxUint64}}
+func selectWholeLeaf(leaf Range, salt Salt) leafRecordSubset {
+	return leafRecordSubset{leaf: leaf, salt: salt, span: Range{0, math.MaxUint64}}
 }
 
-func (s *leafSelection) contains(shortDigest uint64) bool {
+func (s *leafRecordSubset) contains(shortDigest uint64) bool {
 	if !s.span.contains(shortDigest) {
 		return false
 	}
@@ -49,12 +49,12 @@ func (s *leafSelection) contains(shortDigest uint64) bool {
 // parts unless the range is very narrow.
 func leafPartCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
 
-// A listedRecord identifies a record in a reply by its token and its 8-byte salted digest.
-type listedRecord struct{ token, saltedDigest uint64 }
+// A recordFingerprint identifies a record in a reply by its token and its 8-byte salted digest.
+type recordFingerprint struct{ token, saltedDigest uint64 }
 
 // scanRecords reads the leaf and calls visit for each record that s selects. visit may narrow s, which takes effect
 // from the next record.
-func (s *leafSelection) scanRecords(read Reader, visit func(e listedRecord, d Digest)) error {
+func (s *leafRecordSubset) scanRecords(read Reader, visit func(e recordFingerprint, d Digest)) error {
 	var outside error
 	err := read(s.leaf.Lo, s.leaf.Hi, func(token uint64, d Digest) {
 		if !s.leaf.contains(token) {
@@ -62,7 +62,7 @@ func (s *leafSelection) scanRecords(read Reader, visit func(e listedRecord, d Di
 			return
 		}
 		if short := s.salt.Short(d); s.contains(short) {
-			visit(listedRecord{token, short}, d)
+			visit(recordFingerprint{token, short}, d)
 		}
 	})
 	if err != nil {
@@ -72,11 +72,11 @@ func (s *leafSelection) scanRecords(read Reader, visit func(e listedRecord, d Di
 }
 
 // halveSelection drops the second half of the selected parts of the leaf, to make the reply smaller.
-func (s *leafSelection) halveSelection() { s.indexes = s.indexes[:len(s.indexes)/2] }
+func (s *leafRecordSubset) halveSelection() { s.indexes = s.indexes[:len(s.indexes)/2] }
 
 // digestRange returns the range in which the salted digests of the selected records lie. s.indexes must have at
 // most one element, because several parts need not form one range.
-func (s *leafSelection) digestRange() Range {
+func (s *leafRecordSubset) digestRange() Range {
 	if len(s.indexes) == 0 {
 		return s.span
 	}
@@ -89,9 +89,9 @@ var maxEntries = MaxEntries // Tests lower this limit.
 // removes parts of the leaf from s until the rest fit or only one part is left.
 //
 // If the records still do not fit, it splits them into smaller parts, and returns one digest per part instead.
-func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts *leafPartDigests, err error) {
+func (s *leafRecordSubset) listRecords(read Reader) (entries []recordFingerprint, parts *leafPartDigests, err error) {
 	var digests []Digest // full digest of each entry
-	err = s.scanRecords(read, func(e listedRecord, d Digest) {
+	err = s.scanRecords(read, func(e recordFingerprint, d Digest) {
 		if parts != nil {
 			parts.add(e, d)
 			return
@@ -141,7 +141,7 @@ func newLeafPartDigests(span Range) *leafPartDigests {
 	return &leafPartDigests{span, make([]Digest, Slices)}
 }
 
-func (p *leafPartDigests) add(e listedRecord, d Digest) {
+func (p *leafPartDigests) add(e recordFingerprint, d Digest) {
 	chain := &p.chains[p.span.partIndex(Slices, e.saltedDigest)]
 	var b [DigestBytes + entryBytes]byte
 	copy(b[:], chain[:])

@@ -26,21 +26,21 @@ type Range struct{ Lo, Hi uint64 }
 // The following methods divide a Range into a number of parts that is a power of two. All parts except the last
 // have the same size.
 
-// maxPartOffset returns the size of one part, minus one, when r is divided into partCount parts. The size itself
+// partSizeMinusOne returns the size of one part, minus one, when r is divided into partCount parts. The size itself
 // could be 2^64, which overflows.
-func (r Range) maxPartOffset(partCount uint64) uint64 { return (r.Hi - r.Lo) / partCount }
+func (r Range) partSizeMinusOne(partCount uint64) uint64 { return (r.Hi - r.Lo) / partCount }
 
 // partIndex returns the index of the part that contains x when r is divided into partCount parts.
 func (r Range) partIndex(partCount, x uint64) uint64 {
 	if partCount == 1 {
 		return 0
 	}
-	return (x - r.Lo) / (r.maxPartOffset(partCount) + 1)
+	return (x - r.Lo) / (r.partSizeMinusOne(partCount) + 1)
 }
 
 // part divides r into partCount parts and returns part i.
 func (r Range) part(partCount, i uint64) Range {
-	size := r.maxPartOffset(partCount)
+	size := r.partSizeMinusOne(partCount)
 	offset := i * (size + 1)
 	return Range{r.Lo + offset, r.Lo + min(offset+size, r.Hi-r.Lo)}
 }
@@ -73,7 +73,7 @@ func (s Shape) isValid() bool {
 		return false
 	}
 	last := s.leafCount() - 1
-	return last*(s.maxPartOffset(s.leafCount())+1) <= s.Hi-s.Lo
+	return last*(s.partSizeMinusOne(s.leafCount())+1) <= s.Hi-s.Lo
 }
 
 func (s Shape) leafCount() uint64 { return nodesAt(int(s.Depth)) }

@@ -67,10 +67,10 @@ func NewThrottle(rate, burst int64) Throttle {
 }
 
 // Began records the start of a client request. It must be followed by a call of Served or Failed.
-func (t *Throttle) Began(now time.Time) {
-	t.adjustRate(now)
+func (t *Throttle) Began(requestStart time.Time) {
+	t.adjustRate(requestStart)
 	if t.inFlight == 0 {
-		t.lastProgressAt = now
+		t.lastProgressAt = requestStart
 	}
 	t.inFlight++
 }

@@ -326,8 +326,8 @@ func (p *Reply) AppendReadHead(dst []byte) []byte {
 }
 
 // Redirect overwrites the To field of an encoded request.
-func Redirect(request []byte, receiverUID uint64) {
-	binary.LittleEndian.PutUint64(request, receiverUID)
+func Redirect(encodedRequest []byte, newReceiverUID uint64) {
+	binary.LittleEndian.PutUint64(encodedRequest, newReceiverUID)
 }
 
 // DecodeReadReply decodes the reply to a read. It rejects an OK reply that has no record.

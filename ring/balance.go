@@ -244,7 +244,7 @@ func (f *minCostFlow) moveReplicaAlongShortestPath(x int32) bool {
 	for ; f.next[x] < len(f.held[x]); f.next[x]++ {
 		p := int(f.held[x][f.next[x]])
 		loss := f.assignmentCost(p, x)
-		first := f.firstRecipientIndex(p, x)
+		first := f.preferredRecipientIndex(p, x)
 		for i := range f.reachable {
 			y := f.reachable[(first+i)%len(f.reachable)]
 			ahead := f.dist[y] - f.dist[x]
@@ -264,12 +264,12 @@ func (f *minCostFlow) moveReplicaAlongShortestPath(x int32) bool {
 // existing node prefers one joining node per arc, which spreads its partitions over the joining nodes.
 const ringSections = 256
 
-// firstRecipientIndex picks the node to which donor first offers partition p, as an index into f.reachable.
+// preferredRecipientIndex picks the node to which donor first offers partition p, as an index into f.reachable.
 //
 // When several nodes join, the choice is pseudo-random, so that each donor gives data to many of them. Otherwise
 // repeated growth would form small groups of nodes that share data only with each other. One small group would then
 // bear the whole load of a failed node.
-func (f *minCostFlow) firstRecipientIndex(p int, donor int32) int {
+func (f *minCostFlow) preferredRecipientIndex(p int, donor int32) int {
 	if f.joiners == nil {
 		return 0
 	}

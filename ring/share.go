@@ -111,19 +111,19 @@ func (d *failureDomains) canReplaceOwner(owners []int32, oldOwner, newZone int32
 		(d.dc[from] == d.dc[newZone] && d.countInZone(owners, from) > d.zoneLo[from] && d.countInZone(owners, newZone) < d.zoneHi[newZone])
 }
 
-// A shareGroup is a data centre, zone or node in the tree that computes each node's target replica count. It takes
+// A failureDomainTree is a data centre, zone or node in the tree that computes each node's target replica count. It takes
 // between lo and hi replicas and divides them among its children. Only the leaves, which are single nodes, have a
 // weight.
-type shareGroup struct {
+type failureDomainTree struct {
 	lo, hi   float64
 	weight   float64
-	children []*shareGroup
+	children []*failureDomainTree
 	node     int
 }
 
 // replicaCount returns the number of replicas that g takes if each unit of weight is worth replicasPerWeight. The
 // float64 conversion prevents fused multiply-add, so that every machine computes the same shares.
-func (g *shareGroup) replicaCount(replicasPerWeight float64) float64 {
+func (g *failureDomainTree) replicaCount(replicasPerWeight float64) float64 {
 	sum := float64(g.weight * replicasPerWeight)
 	for _, part := range g.children {
 		sum += part.replicaCount(replicasPerWeight)
@@ -133,7 +133,7 @@ func (g *shareGroup) replicaCount(replicasPerWeight float64) float64 {
 
 // distributeReplicas divides total among the nodes below g and stores their shares in out. All children get the same number
 // of replicas per unit of weight, unless their limits prevent it.
-func (g *shareGroup) distributeReplicas(total float64, out []float64) {
+func (g *failureDomainTree) distributeReplicas(total float64, out []float64) {
 	if g.weight > 0 {
 		out[g.node] = total
 		return
@@ -160,16 +160,16 @@ func (g *shareGroup) distributeReplicas(total float64, out []float64) {
 // replicaShares returns the number of replicas that each node should hold. A data centre's replicas are divided in
 // proportion to node weight, within the zone limits. No node gets more than one replica per partition.
 func (d *failureDomains) replicaShares(nodes []Node, partitions int) []float64 {
-	centres := make([]shareGroup, len(d.replicas))
-	zones := make([]*shareGroup, len(d.dc))
+	centres := make([]failureDomainTree, len(d.replicas))
+	zones := make([]*failureDomainTree, len(d.dc))
 	for z, c := range d.dc {
-		zones[z] = &shareGroup{lo: float64(partitions * d.zoneLo[z]), hi: float64(partitions * d.zoneHi[z])}
+		zones[z] = &failureDomainTree{lo: float64(partitions * d.zoneLo[z]), hi: float64(partitions * d.zoneHi[z])}
 		centres[c].children = append(centres[c].children, zones[z])
 	}
 	for i, n := range nodes {
 		g := zones[d.zone[i]]
 		if n.Weight > 0 {
-			g.children = append(g.children, &shareGroup{hi: float64(partitions), weight: n.Weight, node: i})
+			g.children = append(g.children, &failureDomainTree{hi: float64(partitions), weight: n.Weight, node: i})
 		}
 	}
 	out := make([]float64, len(nodes))

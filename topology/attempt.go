@@ -45,7 +45,7 @@ func (a *Agent) tickPaxosAttempt() {
 	if a.now.Sub(a.proposedAt) > proposalTimeout {
 		a.proposal = nil
 	}
-	a.shortenBlockingJoinTimeout()
+	a.endJoinSoonerIfCallsWait()
 	wanted := a.proposal != nil || len(reachableJoiners(a.replacements)) > 0 || (a.hasData && len(reachableJoiners(a.joiners)) > 0)
 	t := a.attempt
 	switch {
@@ -81,7 +81,7 @@ func (a *Agent) askIfMembersHaveData() {
 
 // startPrepare starts Paxos phase 1 with a ballot above all ballots seen so far.
 func (a *Agent) startPrepare(forJoin bool) {
-	if forJoin && a.blockCallsForJoin() {
+	if forJoin && a.blockCallsForJoinIfEmpty() {
 		a.attempt = nil
 		a.recordClusterHasData()
 		return
@@ -95,7 +95,7 @@ func (a *Agent) startPrepare(forJoin bool) {
 		t.recordPromise(a.selfIndex, a.acceptor.accepted, a.acceptor.value)
 	}
 	a.attempt = t
-	a.fenceDeadline = a.now.Add(a.joinFenceTimeout())
+	a.fenceDeadline = a.now.Add(a.maxTimeBlockedByJoin())
 	a.sendPendingRequests()
 	a.advancePaxosAttempt()
 }
@@ -257,7 +257,7 @@ func (a *Agent) abandonPaxosAttempt() {
 	a.failures++
 	wait := a.backoff(a.failures)
 	a.nextAttemptAt = a.now.Add(wait)
-	a.fenceDeadline = a.now.Add(a.joinFenceTimeout() + wait)
+	a.fenceDeadline = a.now.Add(a.maxTimeBlockedByJoin() + wait)
 }
 
 // abandonIfPreempted abandons the running attempt if its ballot is below b.

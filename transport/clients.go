@@ -172,7 +172,7 @@ func authenticateAsClient(nc net.Conn, mine, theirs hello, transcript handshakeT
 	if err := sendProofOrRefusal(nc, refusal, transcript.proof(clientRole)); err != nil {
 		return err
 	}
-	err := readProof(nc, transcript.proof(serverRole))
+	err := readAndVerifyProof(nc, transcript.proof(serverRole))
 	if err == errProofMismatch {
 		return fmt.Errorf("%w: the other side does not know it", ErrBadToken)
 	}

@@ -92,9 +92,9 @@ func (wc *writeCoalescer) releaseWriteDelay() {
 	}
 }
 
-// delayWriteIfHeld reports whether Mux.Hold is currently delaying writes. If so, it adds o to the writers that are
+// tryDelayWrite reports whether Mux.Hold is currently delaying writes. If so, it adds o to the writers that are
 // resumed when the delay ends.
-func (wc *writeCoalescer) delayWriteIfHeld(o *frameWriter) (delayed bool) {
+func (wc *writeCoalescer) tryDelayWrite(o *frameWriter) (delayed bool) {
 	wc.mu.Lock()
 	defer wc.mu.Unlock()
 	if wc.holds.Load() == 0 {

@@ -119,7 +119,7 @@ func (c *streamConn) setNetConn(nc net.Conn) error {
 // whitespace appended.
 func (c *streamConn) connect(addr string) (net.Conn, error) {
 	var refusal error
-	for _, variant := range whitespaceVariants(c.e.cfg.credential()) {
+	for _, variant := range whitespaceVariants(c.e.cfg.dialSecret()) {
 		nc, err := c.dial(addr)
 		if err != nil {
 			return nil, err
@@ -153,7 +153,7 @@ func (c *streamConn) runHandshake(nc net.Conn, dialedAddr string) (net.Conn, err
 	}
 	cfg := c.e.handshakeConfig(c.host)
 	if dialer {
-		toAddr := cfg.withCredential(c.credential)
+		toAddr := cfg.withDialSecret(c.credential)
 		toAddr.Identity = func() Identity { return c.e.cfg.identityFor(Identity{Addr: dialedAddr}) }
 		cfg = &toAddr
 	}
@@ -270,7 +270,7 @@ func (r *frameReader) deliverFrames() (frames, size int, err error) {
 			c.out.readerWillFlush.Store(true)
 		}
 		if in, ok := c.h.(*inboundHandler); ok && frames%previewFrames == 0 {
-			in.previewCalls(r.buf[from:r.n])
+			in.offerCallsForPrefetch(r.buf[from:r.n])
 		}
 		err = c.deliverMessage(msg)
 		frames++
@@ -278,14 +278,14 @@ func (r *frameReader) deliverFrames() (frames, size int, err error) {
 	}
 	if from > 0 {
 		r.n = copy(r.buf, r.buf[from:r.n])
-		r.endBatch(frames)
+		r.finishReceivedBatch(frames)
 	}
 	return frames, size, err
 }
 
-// endBatch finishes a batch of received frames and flushes the queued replies. It clears readerWillFlush before
+// finishReceivedBatch finishes a batch of received frames and flushes the queued replies. It clears readerWillFlush before
 // flushing. Otherwise a reply queued just after the flush would wait for a flush that never comes.
-func (r *frameReader) endBatch(frames int) {
+func (r *frameReader) finishReceivedBatch(frames int) {
 	r.c.e.count.framesIn.Add(uint64(frames))
 	if r.deferReplies {
 		r.c.out.readerWillFlush.Store(false)
@@ -344,7 +344,7 @@ func (r *frameReader) readLargeFrame(size int) error {
 	}
 	c.out.readerWillFlush.Store(r.deferReplies)
 	err = c.deliverMessage(msg)
-	r.endBatch(1)
+	r.finishReceivedBatch(1)
 	return err
 }
 

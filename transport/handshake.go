@@ -170,7 +170,7 @@ func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 	if err := sendProofOrRefusal(nc, checkHellosCompatible(mine, theirs), transcript.proof(dialerRole)); err != nil {
 		return theirs.identity, err
 	}
-	return theirs.identity, markRetryableIfPeerKeepsWhitespace(readProof(nc, transcript.proof(acceptorRole)), theirs)
+	return theirs.identity, markRetryableIfPeerKeepsWhitespace(readAndVerifyProof(nc, transcript.proof(acceptorRole)), theirs)
 }
 
 // handshakeAsAcceptor runs the acceptor's side of the handshake. It reads before it writes, so a peer that speaks
@@ -211,7 +211,7 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 	if err := rejectClientALPN(nc); err != nil {
 		return Identity{}, err
 	}
-	return theirs.identity, verifyAndAnswerProof(nc, cfg, checkHellosCompatible(mine, theirs), transcript)
+	return theirs.identity, authenticateDialerAndReply(nc, cfg, checkHellosCompatible(mine, theirs), transcript)
 }
 
 // newLocalHello returns this side's first handshake message. The caller sets flagClient, which means different
@@ -227,9 +227,9 @@ func newLocalHello(cfg *Config) hello {
 // secretForPeer returns this side's key or token, with surrounding whitespace trimmed if the peer also trims it.
 func secretForPeer(cfg *Config, theirs hello) string {
 	if theirs.flags&flagTrimsSecrets != 0 {
-		return secret.Bare(cfg.credential())
+		return secret.Bare(cfg.dialSecret())
 	}
-	return cfg.credential()
+	return cfg.dialSecret()
 }
 
 // rejectClientALPN returns an error if a peer that claims to be a node has negotiated the ALPN protocol for
@@ -241,9 +241,9 @@ func rejectClientALPN(nc net.Conn) error {
 	return nil
 }
 
-// verifyAndAnswerProof checks the HMAC by which the dialing node proves that it knows the cluster key. It replies
+// authenticateDialerAndReply checks the HMAC by which the dialing node proves that it knows the cluster key. It replies
 // with this side's HMAC or with an error code. A non-nil refusal rejects the dialer even if its HMAC is correct.
-func verifyAndAnswerProof(nc net.Conn, cfg *Config, refusal error, transcript handshakeTranscript) error {
+func authenticateDialerAndReply(nc net.Conn, cfg *Config, refusal error, transcript handshakeTranscript) error {
 	var got [proofBytes]byte
 	_, err := io.ReadFull(nc, got[:])
 	if err == nil {
@@ -339,8 +339,8 @@ func sendProofOrRefusal(w io.Writer, err error, proof []byte) error {
 // in transit.
 var errProofMismatch = fmt.Errorf("%w: the proof does not match", ErrBadKey)
 
-// readProof reads the peer's handshake HMAC and compares it with want in constant time.
-func readProof(r io.Reader, want []byte) error {
+// readAndVerifyProof reads the peer's handshake HMAC and compares it with want in constant time.
+func readAndVerifyProof(r io.Reader, want []byte) error {
 	var b [proofBytes]byte
 	if _, err := io.ReadFull(r, b[:]); err != nil {
 		return err

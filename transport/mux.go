@@ -120,12 +120,12 @@ func (m *Mux) Peer(addr string) *Peer {
 
 // newBulkPeer returns a second handle to the same node as main, for large messages. Mux.Peer never returns this
 // handle.
-func (m *Mux) newBulkPeer(main *Peer) *Peer {
+func (m *Mux) newBulkPeer(regularPeer *Peer) *Peer {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	p := m.newPeerLocked(main.addr)
+	p := m.newPeerLocked(regularPeer.addr)
 	p.isBulk = true
-	p.volume = main.volume
+	p.volume = regularPeer.volume
 	return p
 }
 
@@ -203,7 +203,7 @@ func (m *Mux) HangUp(shouldClose func(Identity) bool) {
 //
 // Leave returns when all peers have disconnected or the timeout expires. A request sent just before Close may still
 // be lost. Leave must not be called concurrently.
-func (m *Mux) Leave(timeout time.Duration) {
+func (m *Mux) Leave(drainTimeout time.Duration) {
 	gone := make(chan struct{})
 	m.mu.Lock()
 	m.mu.leaving = true
@@ -219,7 +219,7 @@ func (m *Mux) Leave(timeout time.Duration) {
 		// Send fails only if the peer has disconnected or is not reading, and such a peer needs no notice.
 		_ = c.Send(appendLeaveMessage(nil), nil)
 	}
-	timer := time.NewTimer(timeout)
+	timer := time.NewTimer(drainTimeout)
 	defer timer.Stop()
 	select {
 	case <-gone:

@@ -176,9 +176,9 @@ type Preview struct {
 // previewFrames is the maximum number of frames whose calls are passed to MuxConfig.Preview at once.
 const previewFrames = 32
 
-// previewCalls passes the next calls in the read buffer b to the MuxConfig.Preview callback, which can prefetch
+// offerCallsForPrefetch passes the next calls in the read buffer b to the MuxConfig.Preview callback, which can prefetch
 // their data. It skips the callback if it finds fewer than two calls.
-func (in *inboundHandler) previewCalls(b []byte) {
+func (in *inboundHandler) offerCallsForPrefetch(b []byte) {
 	if in.m.cfg.Preview == nil {
 		return
 	}

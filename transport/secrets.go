@@ -36,16 +36,16 @@ func findWhitespaceVariant(secret string, peerKnows func(string) bool) (variant 
 	return "", false
 }
 
-// credential returns the secret that this endpoint authenticates with when it dials.
-func (c *Config) credential() string {
+// dialSecret returns the secret that this endpoint authenticates with when it dials.
+func (c *Config) dialSecret() string {
 	if c.AsClient {
 		return c.Token
 	}
 	return string(c.ClusterKey)
 }
 
-// withCredential returns a copy of c that authenticates with s.
-func (c Config) withCredential(s string) Config {
+// withDialSecret returns a copy of c that authenticates with s.
+func (c Config) withDialSecret(s string) Config {
 	if c.AsClient {
 		c.Token = s
 	} else {

@@ -27,10 +27,10 @@ func shakeExactly(nc net.Conn, key string, dialer, client bool) error {
 	}
 	if dialer {
 		p := handshakeTranscript{key: []byte(key), dialer: sent, acceptor: received}
-		return errors.Join(sendProofOrRefusal(nc, nil, p.proof(roles[0])), readProof(nc, p.proof(roles[1])))
+		return errors.Join(sendProofOrRefusal(nc, nil, p.proof(roles[0])), readAndVerifyProof(nc, p.proof(roles[1])))
 	}
 	p := handshakeTranscript{key: []byte(key), dialer: received, acceptor: sent}
-	if err = readProof(nc, p.proof(roles[0])); err != nil && client {
+	if err = readAndVerifyProof(nc, p.proof(roles[0])); err != nil && client {
 		err = ErrBadToken
 	}
 	return sendProofOrRefusal(nc, err, p.proof(roles[1]))

@@ -42,16 +42,16 @@ func (c *sniffingConn) Read(b []byte) (int, error) {
 func (c *sniffingConn) startsWithNodeHello() bool {
 	switch {
 	case bytes.HasPrefix(c.prefix, []byte(magic)):
-		return c.fillPrefix(helloHeader+2) && binary.LittleEndian.Uint16(c.prefix[helloHeader:])&flagClient == 0
+		return c.readFirstBytes(helloHeader+2) && binary.LittleEndian.Uint16(c.prefix[helloHeader:])&flagClient == 0
 	case len(c.prefix) >= tlsRecordHeaderBytes && c.prefix[0] == tlsHandshakeRecord:
 		end := tlsRecordHeaderBytes + int(binary.BigEndian.Uint16(c.prefix[3:]))
-		return c.fillPrefix(min(end, maxPrefixBytes)) && bytes.Contains(c.prefix, []byte(nodeALPNExtension))
+		return c.readFirstBytes(min(end, maxPrefixBytes)) && bytes.Contains(c.prefix, []byte(nodeALPNExtension))
 	}
 	return false
 }
 
-// fillPrefix reads until c.prefix holds at least n bytes, and reports whether it succeeded.
-func (c *sniffingConn) fillPrefix(n int) bool {
+// readFirstBytes reads until c.prefix holds at least n bytes, and reports whether it succeeded.
+func (c *sniffingConn) readFirstBytes(n int) bool {
 	_, err := io.ReadFull(c, make([]byte, max(n-len(c.prefix), 0)))
 	return err == nil
 }

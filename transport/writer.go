@@ -229,7 +229,7 @@ func (w *frameWriter) tryDelayWriteLocked() bool {
 	if len(w.mu.buf) >= maxCoalesceBytes {
 		return false
 	}
-	w.mu.coalescing = w.mu.coalescing || w.coalescer.delayWriteIfHeld(w)
+	w.mu.coalescing = w.mu.coalescing || w.coalescer.tryDelayWrite(w)
 	return w.mu.coalescing
 }
 

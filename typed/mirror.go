@@ -42,7 +42,7 @@ const (
 // A Mirror is an in-memory copy of a group, which a watch keeps up to date. Each value is decoded once and shared
 // by all readers, so do not modify anything that it points to. A Mirror is safe for concurrent use.
 type Mirror[T any] struct {
-	entries atomic.Pointer[table[T]] // modified only by watchLoop
+	entries atomic.Pointer[mirrorTable[T]] // modified only by watchLoop
 	began   time.Time
 	// clock measures the time since the mirror was created. The mirror stores points in time as readings of this
 	// clock.
@@ -131,7 +131,7 @@ func newMirror[T any]() *Mirror[T] {
 	m := &Mirror[T]{began: run.Now(), loaded: make(chan struct{}), ended: make(chan struct{})}
 	m.clock = newClock(m.began)
 	m.clockUpperBound.Store(int64(expiryLookahead))
-	m.entries.Store(newTable[T]())
+	m.entries.Store(newMirrorTable[T]())
 	m.mu.bad = map[string]error{}
 	return m
 }

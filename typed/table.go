@@ -5,10 +5,10 @@ import (
 	"sync/atomic"
 )
 
-// A table holds the in-memory entries of a [Mirror], by name. One goroutine modifies it, and once it is shared,
+// A mirrorTable holds the in-memory entries of a [Mirror], by name. One goroutine modifies it, and once it is shared,
 // others may read it without a lock. Names added before the table is shared go into a plain map, since a sync.Map
 // takes several times as long to fill.
-type table[T any] struct {
+type mirrorTable[T any] struct {
 	// shared is set once other goroutines may read the table. From then on, slotIndex and slots do not grow.
 	shared     bool
 	slotIndex  map[string]int
@@ -24,10 +24,10 @@ type slot[T any] struct {
 	entry atomic.Pointer[entry[T]]
 }
 
-func newTable[T any]() *table[T] { return &table[T]{slotIndex: map[string]int{}} }
+func newMirrorTable[T any]() *mirrorTable[T] { return &mirrorTable[T]{slotIndex: map[string]int{}} }
 
 // get returns the entry for a name, or nil.
-func (t *table[T]) get(name string) *entry[T] {
+func (t *mirrorTable[T]) get(name string) *entry[T] {
 	if i, ok := t.slotIndex[name]; ok {
 		return t.slots[i].entry.Load()
 	}
@@ -36,7 +36,7 @@ func (t *table[T]) get(name string) *entry[T] {
 	return e
 }
 
-func (t *table[T]) all(yield func(string, *entry[T]) bool) {
+func (t *mirrorTable[T]) all(yield func(string, *entry[T]) bool) {
 	for i := range t.slots {
 		if e := t.slots[i].entry.Load(); e != nil && !yield(t.slots[i].name, e) {
 			return
@@ -45,7 +45,7 @@ func (t *table[T]) all(yield func(string, *entry[T]) bool) {
 	t.lateEntries.Range(func(name, e any) bool { return yield(name.(string), e.(*entry[T])) })
 }
 
-func (t *table[T]) set(name string, e *entry[T]) {
+func (t *mirrorTable[T]) set(name string, e *entry[T]) {
 	i, ok := t.slotIndex[name]
 	switch {
 	case !ok && t.shared:
@@ -63,7 +63,7 @@ func (t *table[T]) set(name string, e *entry[T]) {
 
 // removeAndCompact removes the entry for a name, and returns the table to use from now on. It builds a new table
 // when most slots are empty, so that the names of deleted keys do not stay in memory.
-func (t *table[T]) removeAndCompact(name string) *table[T] {
+func (t *mirrorTable[T]) removeAndCompact(name string) *mirrorTable[T] {
 	i, ok := t.slotIndex[name]
 	if !ok {
 		t.lateEntries.Delete(name)
@@ -76,7 +76,7 @@ func (t *table[T]) removeAndCompact(name string) *table[T] {
 	if t.emptySlots <= len(t.slots)/2 {
 		return t
 	}
-	next := newTable[T]()
+	next := newMirrorTable[T]()
 	for name, e := range t.all {
 		next.set(name, e)
 	}

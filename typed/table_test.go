@@ -12,7 +12,7 @@ import (
 // TestTableAgainstAMap fills and empties a table in turns, before and after it is shared.
 func TestTableAgainstAMap(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 0))
-	table, want := newTable[int](), map[string]*entry[int]{}
+	table, want := newMirrorTable[int](), map[string]*entry[int]{}
 	for step := range 4000 {
 		if step == 500 {
 			table.shared = true

@@ -179,11 +179,11 @@ func EncodedDots(encodedSet []byte) (oldest, newest Dot, err error) {
 		return dot, dot, nil
 	}
 	r := reader{b: encodedSet}
-	n, floor := r.readHeader()
+	n, floor := r.readHistoryHeader()
 	newest = floor
 	d := Dot{}
 	for i := range n {
-		d = r.readEntry(floor, d, i == 0)
+		d = r.readVectorEntry(floor, d, i == 0)
 		if newest.Less(d) {
 			newest = d
 		}

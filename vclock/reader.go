@@ -17,21 +17,21 @@ type reader struct {
 }
 
 func (r *reader) readHistory() History {
-	n, floor := r.readHeader()
+	n, floor := r.readHistoryHeader()
 	h := History{Floor: floor}
 	if n > 0 {
 		h.V = make([]Dot, n)
 	}
 	var prev Dot
 	for i := range h.V {
-		h.V[i] = r.readEntry(floor, prev, i == 0)
+		h.V[i] = r.readVectorEntry(floor, prev, i == 0)
 		prev = h.V[i]
 	}
 	return h
 }
 
-// readHeader reads the start of a History and returns the length of its version vector and its Floor field.
-func (r *reader) readHeader() (int, Dot) {
+// readHistoryHeader reads the start of a History and returns the length of its version vector and its Floor field.
+func (r *reader) readHistoryHeader() (int, Dot) {
 	if f := r.take(1); f != nil && f[0] != format {
 		r.fail("unknown format")
 	}
@@ -43,8 +43,8 @@ func (r *reader) readHeader() (int, Dot) {
 	return n, floor
 }
 
-// readEntry reads one version vector entry. Unless it is the first, its actor must sort after prev's.
-func (r *reader) readEntry(floor, prev Dot, first bool) Dot {
+// readVectorEntry reads one version vector entry. Unless it is the first, its actor must sort after prev's.
+func (r *reader) readVectorEntry(floor, prev Dot, first bool) Dot {
 	d := r.readDot()
 	switch {
 	case r.err != nil:

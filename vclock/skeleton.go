@@ -17,7 +17,7 @@ func AppendSkeleton(dst, encodedSet []byte) []byte {
 // appendSkeletonSlow is the slow path of AppendSkeleton, which handles any input.
 func appendSkeletonSlow(dst, encodedSet []byte) []byte {
 	r := reader{b: encodedSet}
-	actors, _ := r.readHeader()
+	actors, _ := r.readHistoryHeader()
 	r.take(actors * dotBytes)
 	start := 0 // offset of the first byte not yet appended
 	for range r.readCount(MaxSiblings, minSiblingBytes) {

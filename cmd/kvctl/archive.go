@@ -64,7 +64,7 @@ func (a *archiveFlags) addFlags(to *pflag.FlagSet) {
 	to.AddFlagSet(f)
 }
 
-func (a *archiveFlags) keys() ([][]byte, error) {
+func (a *archiveFlags) encryptionKeys() ([][]byte, error) {
 	if a.unencrypted == (a.key != "") {
 		return nil, usagef("an archive needs either --archive-key-file, with a random secret of 32 bytes or more, or --archive-unencrypted")
 	}
@@ -76,7 +76,7 @@ func (a *archiveFlags) openArchive(ctx context.Context, flag, url string) (*back
 		return nil, err
 	}
 	bucket, badURL := openBucket(flag, url)
-	keys, badKeys := a.keys()
+	keys, badKeys := a.encryptionKeys()
 	if err := cmp.Or(badURL, badKeys); err != nil {
 		return nil, err
 	}
@@ -101,7 +101,7 @@ func (c *archiveConfig) addFlags(f *pflag.FlagSet) {
 	addDurationFlag(f, &c.archive.Every, "archive-every", 0, "the time between uploads (default 1s)")
 	f.StringVar(&c.from, "restore-from", "",
 		"give a new cluster the data of the archive at this `URL`, or of the backups in this directory")
-	f.Var(newParsedFlag(&c.restore.At, "time", settings.ParseTime), "at",
+	f.Var(newFlagWithParser(&c.restore.At, "time", settings.ParseTime), "at",
 		"with --restore-from: the time to restore, such as 2026-01-02T09:00:00Z (default the latest)")
 	f.BoolVar(&c.restore.IfArchived, "if-archived", false, "with --restore-from: start empty if there is nothing to restore")
 	f.BoolVar(&c.restore.AllowPartial, "allow-partial", false,
@@ -118,7 +118,7 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 		return usagef("--archive-keep and --archive-every need --archive")
 	}
 	if c.to != "" {
-		keys, badKeys := c.keys()
+		keys, badKeys := c.encryptionKeys()
 		o.Archive = &c.archive
 		c.archive.Keys = keys
 		c.archive.Unencrypted = c.unencrypted
@@ -167,10 +167,10 @@ func withClusterOrArchive(
 		at     time.Time
 	)
 	from := cmd.Flags().String("from", "", "read the archive at this `URL`, without a node: "+urlForms)
-	cmd.Flags().Var(newParsedFlag(&at, "time", parseTimeOrAge), "at",
+	cmd.Flags().Var(newFlagWithParser(&at, "time", parseTimeOrAge), "at",
 		"with --from: as it was at this time, or this long ago (default the latest)")
 	access.addFlags(cmd.Flags())
-	return withRemote(cmd, func(ctx context.Context, r *remote, args []string) error {
+	return withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if !cmd.Flags().Changed("from") {
 			if !at.IsZero() {
 				return usagef("--at needs --from: only an archive has earlier values")

@@ -13,7 +13,7 @@ import (
 // ignores.
 func addIfVersionFlag(cmd *cobra.Command) *kvstore.WriteOption {
 	option := new(kvstore.WriteOption)
-	cmd.Flags().Var(newParsedFlag(option, "version", func(s string) (kvstore.WriteOption, error) {
+	cmd.Flags().Var(newFlagWithParser(option, "version", func(s string) (kvstore.WriteOption, error) {
 		var v kvstore.Version
 		if s == "" || v.UnmarshalText([]byte(s)) != nil {
 			return nil, errors.New("use the version that 'get -o json' or 'put -o json' has printed")
@@ -31,12 +31,12 @@ func optionIf(wanted bool, option kvstore.PutOption) kvstore.PutOption {
 	return option
 }
 
-// wrapConditionError is like wrapWriteError, but describes the key's current state if a write's condition failed.
+// wrapConditionError is like withWriteExitCode, but describes the key's current state if a write's condition failed.
 func wrapConditionError(err error, conditional bool) error {
 	conflict, ok := errors.AsType[*kvstore.ConflictError](err)
 	switch {
 	case !ok || !conditional || kvstore.OutcomeOf(err) != kvstore.NotApplied:
-		return wrapWriteError(err)
+		return withWriteExitCode(err)
 	case !conflict.Item.Found():
 		return exitf(exitConflict, "the condition is false: %s has no value", kvstore.QuoteKey(conflict.Item.Key))
 	}
@@ -60,7 +60,7 @@ func touchCommand(out *output) *cobra.Command {
 		case errors.Is(err, kvstore.ErrNotFound):
 			return exitf(exitNotFound, "key not found: %s", kvstore.QuoteKey(key))
 		case err != nil:
-			return wrapWriteError(err)
+			return withWriteExitCode(err)
 		}
 		return out.printResult(jsonObject{"touched": 1}, "")
 	})

@@ -70,7 +70,7 @@ func (c *config) flags() *pflag.FlagSet {
 	f.BoolVar(&o.Persistent, "persistent", false, "with --owners: directories outlive their instances, so a stop moves no data")
 	addDurationFlag(f, &o.ReplaceAfter, "replace-after", 0, "with --owners: how long a dead member keeps its place (default 5m)")
 	addDurationFlag(f, &o.StopWithin, "stop-within", 0, "with --owners: the time from SIGTERM until the platform kills the node (default 30s)")
-	f.Var(newParsedFlag(&c.scaling, "policy", parseAutoscalePolicy), "autoscale",
+	f.Var(newFlagWithParser(&c.scaling, "policy", parseAutoscalePolicy), "autoscale",
 		"with --owners: promote and demote standbys by load, as in "+scalingExample)
 
 	c.archive.addFlags(f)
@@ -95,11 +95,11 @@ func (c *config) flags() *pflag.FlagSet {
 	f.StringVar(&o.DataCenter, "data-center", "", "the `name` of the node's data centre")
 	f.Float64Var(&o.Weight, "weight", 0, "the node's share of the data (default 1)")
 	f.BoolVar(&o.Proxy, "proxy", false, "hold no data, only coordinate")
-	f.Var(levelFlag(&o.Read), "read", "the default consistency level of reads (default quorum)")
-	f.Var(levelFlag(&o.Write), "write", "the default consistency level of writes (default quorum)")
-	f.Var(newParsedFlag(&o.Conflicts, "rule", settings.EnumParser(kvstore.LastWriterWins, kvstore.KeepSiblings)), "conflicts",
+	f.Var(consistencyFlag(&o.Read), "read", "the default consistency level of reads (default quorum)")
+	f.Var(consistencyFlag(&o.Write), "write", "the default consistency level of writes (default quorum)")
+	f.Var(newFlagWithParser(&o.Conflicts, "rule", settings.EnumParser(kvstore.LastWriterWins, kvstore.KeepSiblings)), "conflicts",
 		"last-writer-wins (the default) or keep-siblings")
-	f.Var(newParsedFlag(&o.Sync, "when", settings.ParseSyncPolicy), "sync", "sync the write-ahead log always (the default), never, or at an interval such as 1s")
+	f.Var(newFlagWithParser(&o.Sync, "when", settings.ParseSyncPolicy), "sync", "sync the write-ahead log always (the default), never, or at an interval such as 1s")
 
 	f.Var(sizeFlag(&o.MemoryBytes), "memory-bytes", "the budget for caches and buffers (default a quarter of memory, at most 1GiB)")
 	f.Var(sizeFlag(&o.WatchBytes), "watch-bytes", "memory for the keys and values that are watched at this node (default 64MiB)")

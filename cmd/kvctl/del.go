@@ -56,7 +56,7 @@ atomic, and is safe to repeat.`,
 			return errors.New("a version belongs to one key; give only that with --replaces or --if-version")
 		case len(keys) > 0 && (bulk || *dryRun):
 			return errors.New("--prefix, --group-prefix, --all and --dry-run cannot be combined with keys")
-		case *all && !selected.inGroups():
+		case *all && !selected.selectsKeyGroups():
 			return errors.New("--all needs --group")
 		case f.Changed("prefix") && selected.prefix == "", selected.groupPrefix.given && selected.groupPrefix.Group == "":
 			return errors.New("an empty prefix would delete everything; give at least one character")
@@ -120,7 +120,7 @@ func (d *bulkDelete) forEachBatch(
 			failed = err
 			continue
 		}
-		if !d.selected.inGroups() && groupHasPrefix(it.Key, "") {
+		if !d.selected.selectsKeyGroups() && groupHasPrefix(it.Key, "") {
 			// The user did not select groups, but a binary prefix has matched the encoded form of a key in a group.
 			continue
 		}
@@ -202,7 +202,7 @@ func (d *bulkDelete) run(ctx context.Context, notes *output) error {
 		for {
 			err := d.remote.Apply(ctx, &batch, d.level)
 			if !retrier.waitToRetry(ctx, err) {
-				return wrapWriteError(err)
+				return withWriteExitCode(err)
 			}
 		}
 	})

@@ -74,8 +74,8 @@ func exitf(code int, format string, a ...any) error { return exitError{fmt.Error
 
 func usagef(format string, a ...any) error { return exitf(exitInvalid, format, a...) }
 
-// wrapWriteError gives err the exit code exitUnknown if the write may have been applied.
-func wrapWriteError(err error) error {
+// withWriteExitCode gives err the exit code exitUnknown if the write may have been applied.
+func withWriteExitCode(err error) error {
 	if kvstore.OutcomeOf(err) == kvstore.Unknown {
 		return exitError{err, exitUnknown}
 	}

@@ -39,7 +39,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 	var format records.Format
 	level := addLevelFlag(cmd)
 	selected := addSelectionFlags(cmd)
-	cmd.Flags().Var(newParsedFlag(&format, "jsonl|csv|tsv", records.ParseFormat), "format",
+	cmd.Flags().Var(newFlagWithParser(&format, "jsonl|csv|tsv", records.ParseFormat), "format",
 		"the file format (default by its name, else jsonl)")
 	dryRun := cmd.Flags().Bool("dry-run", false, "write nothing to Redis, and report what would be refused")
 	redis := addRedisFlags(cmd)
@@ -69,7 +69,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 			// The CSV header is written first, so find out now which columns it needs.
 			silent := &output{stdout: io.Discard, stderr: io.Discard}
 			e.contentColumns = hasCRDTs(selected.scan(ctx, r, r, silent, *level, ""))
-			e.groupColumn = selected.inGroups() || (selected.prefix == "" && hasGroups(ctx, r, *level))
+			e.groupColumn = selected.selectsKeyGroups() || (selected.prefix == "" && hasGroups(ctx, r, *level))
 		}
 		if name == "" || name == "-" || name == os.Stdout.Name() {
 			return e.write(out.stdout)

@@ -11,19 +11,19 @@ import (
 	"example.com/kvstore/internal/base/settings"
 )
 
-// A parsedFlag is a pflag.Value that is set by a parse function. It never prints its value.
-type parsedFlag struct {
+// A funcFlag is a pflag.Value that is set by a parse function. It never prints its value.
+type funcFlag struct {
 	// kind is the type name shown in the help: a word, or choices in the form "a|b".
 	kind string
 	set  func(string) error
 }
 
-func (f parsedFlag) Set(s string) error { return f.set(s) }
-func (f parsedFlag) Type() string       { return f.kind }
-func (f parsedFlag) String() string     { return "" }
+func (f funcFlag) Set(s string) error { return f.set(s) }
+func (f funcFlag) Type() string       { return f.kind }
+func (f funcFlag) String() string     { return "" }
 
-func newParsedFlag[T any](to *T, kind string, parse func(string) (T, error)) pflag.Value {
-	return parsedFlag{kind, func(s string) (err error) {
+func newFlagWithParser[T any](to *T, kind string, parse func(string) (T, error)) pflag.Value {
+	return funcFlag{kind, func(s string) (err error) {
 		*to, err = parse(s)
 		return err
 	}}
@@ -36,7 +36,7 @@ func registerFlagCompletions(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		choices := strings.Split(f.Value.Type(), "|")
 		if f.Value.Type() == "level" {
-			choices = levelChoices()
+			choices = consistencyLevelNames()
 		}
 		if len(choices) > 1 {
 			cmd.RegisterFlagCompletionFunc(f.Name, cobra.FixedCompletions(choices, cobra.ShellCompDirectiveNoFileComp))
@@ -46,7 +46,7 @@ func registerFlagCompletions(cmd *cobra.Command) {
 
 // listFlag returns a repeatable flag for addresses separated by commas or spaces.
 func listFlag(to *[]string) pflag.Value {
-	return newParsedFlag(to, "list", func(s string) ([]string, error) {
+	return newFlagWithParser(to, "list", func(s string) ([]string, error) {
 		return append(*to, settings.SplitList(s)...), nil
 	})
 }
@@ -54,22 +54,22 @@ func listFlag(to *[]string) pflag.Value {
 // addSecretFlags adds the flags --name and --name-file, which set the same secret.
 func addSecretFlags(f *pflag.FlagSet, to *string, name, usage string) {
 	f.StringVar(to, name, "", usage)
-	f.Var(newParsedFlag(to, "file", settings.ReadSecretFile), name+"-file", "read --"+name+" from a file, which keeps it out of the process list")
+	f.Var(newFlagWithParser(to, "file", settings.ReadSecretFile), name+"-file", "read --"+name+" from a file, which keeps it out of the process list")
 }
 
-func levelChoices() (names []string) {
+func consistencyLevelNames() (names []string) {
 	for level := kvstore.One; level <= kvstore.Strong; level++ {
 		names = append(names, strings.ReplaceAll(level.String(), " ", "-"))
 	}
 	return names
 }
 
-func levelFlag(to *kvstore.Consistency) pflag.Value {
-	return newParsedFlag(to, "level", kvstore.ParseConsistency)
+func consistencyFlag(to *kvstore.Consistency) pflag.Value {
+	return newFlagWithParser(to, "level", kvstore.ParseConsistency)
 }
 
 func sizeFlag[T int | int64](to *T) pflag.Value {
-	return newParsedFlag(to, "size", settings.ParseSize[T])
+	return newFlagWithParser(to, "size", settings.ParseSize[T])
 }
 
 // addDurationFlag is like pflag's DurationVar, but the flag also accepts days.

@@ -23,7 +23,7 @@ func addGroupFlag(cmd *cobra.Command) *groupFlag {
 
 func addNamedGroupFlag(cmd *cobra.Command, name, usage string) *groupFlag {
 	g := new(groupFlag)
-	cmd.Flags().Var(newParsedFlag(g, "group", func(s string) (groupFlag, error) { return groupFlag{kvstore.Group(s), true}, nil }),
+	cmd.Flags().Var(newFlagWithParser(g, "group", func(s string) (groupFlag, error) { return groupFlag{kvstore.Group(s), true}, nil }),
 		name, usage)
 	return g
 }
@@ -49,7 +49,7 @@ func (g *groupFlag) displayKey(key string) string {
 
 // keyToJSON returns a key and its group as printed by -o json.
 func keyToJSON(key string) records.Object {
-	named := records.Record{Key: key}.Object()
+	named := records.Record{Key: key}.JSONObject()
 	return records.Object{Group: named.Group, Key: named.Key}
 }
 

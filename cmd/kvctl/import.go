@@ -43,20 +43,20 @@ with a warning, unless --strict refuses them.
 	level := addLevelFlag(cmd)
 	ttl := addTTLFlag(cmd, "the TTL of records that have no expiry")
 	f := cmd.Flags()
-	f.Var(newParsedFlag(&o.Format, "jsonl|csv|tsv", records.ParseFormat), "format", "the file format (default by its name or content)")
+	f.Var(newFlagWithParser(&o.Format, "jsonl|csv|tsv", records.ParseFormat), "format", "the file format (default by its name or content)")
 	f.StringVar(&o.KeyField, "key-field", "", "the `name` of the key's field or column, or the column's number")
 	f.StringVar(&o.ValueField, "value-field", "", "the `name` or number for the value; . is the whole JSON object")
 	f.BoolVar(&o.Header, "header", false, "the CSV has a header row")
 	f.BoolVar(&o.NoHeader, "no-header", false, "all rows of the CSV are data")
-	f.Var(newParsedFlag(&o.Delimiter, "character", parseDelimiter), "delimiter",
+	f.Var(newFlagWithParser(&o.Delimiter, "character", parseDelimiter), "delimiter",
 		"the field separator (default detected: comma, semicolon, tab or pipe)")
-	f.Var(newParsedFlag(&o.Charset, "name", htmlindex.Get), "charset", "such as windows-1252 (default detected: UTF-8 or UTF-16)")
+	f.Var(newFlagWithParser(&o.Charset, "name", htmlindex.Get), "charset", "such as windows-1252 (default detected: UTF-8 or UTF-16)")
 	f.BoolVar(&o.Strict, "strict", false, "reject unknown fields and possibly truncated records, instead of warning")
 	dryRun := f.Bool("dry-run", false, "store nothing; report what would be refused, and print the records of a file as JSON lines")
 	cmd.MarkFlagsMutuallyExclusive("header", "no-header")
 	source := addRedisSourceFlags(cmd)
 	newImporter := func() *importer { return &importer{out: out, level: *level, ttl: *ttl, dryRun: *dryRun} }
-	withRemote(cmd, func(ctx context.Context, r *remote, args []string) error {
+	withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, args []string) error {
 		im := newImporter()
 		name := cmp.Or(args...)
 		if rediscopy.IsURL(name) {
@@ -274,8 +274,8 @@ func (im *importer) reportRefusal(r *records.Refusal) {
 	im.printProgress()
 }
 
-// refusalByNode describes a record that a node has rejected.
-func refusalByNode(r records.Record, err error) *records.Refusal {
+// refusalFromNodeError describes a record that a node has rejected.
+func refusalFromNodeError(r records.Record, err error) *records.Refusal {
 	// An import from Redis (where Line is 0) summarizes refused keys by error text. Convert the node's size errors
 	// to kvctl's own, so that the same problem is not listed under two texts.
 	switch {
@@ -311,7 +311,7 @@ func (im *importer) storeBatch(ctx context.Context, batch []records.Record) (err
 	for {
 		batch, err = im.tryBatch(ctx, batch)
 		if !im.retrier.waitToRetry(ctx, err) {
-			return wrapWriteError(err)
+			return withWriteExitCode(err)
 		}
 	}
 }
@@ -341,10 +341,10 @@ func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry
 		}
 		switch {
 		case errors.Is(err, kvstore.ErrKeyTooLarge), errors.Is(err, kvstore.ErrValueTooLarge), errors.Is(err, kvstore.ErrTooManySiblings):
-			im.reportRefusal(refusalByNode(r, err))
+			im.reportRefusal(refusalFromNodeError(r, err))
 		case isDenied(err) && !revoked:
 			im.denied = true
-			im.reportRefusal(refusalByNode(r, err))
+			im.reportRefusal(refusalFromNodeError(r, err))
 		case err != nil || failed[r.Key]:
 			retry = append(retry, r)
 			cause = cmp.Or(cause, err)
@@ -358,9 +358,9 @@ func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry
 
 // putBatch writes the records and returns one error per record.
 func (im *importer) putBatch(ctx context.Context, batch []records.Record) []error {
-	writes := make([]importWrite, len(batch))
+	writes := make([]plannedWrite, len(batch))
 	if im.keepsSiblings {
-		im.planDuplicateReplacement(ctx, batch, writes)
+		im.preventDuplicateSiblings(ctx, batch, writes)
 	}
 	var b kvstore.Batch
 	var sent []int
@@ -427,12 +427,12 @@ func (im *importer) putPermittedRecords(ctx context.Context, batch []records.Rec
 	return errs
 }
 
-// duplicateCheckBatchSize is the number of keys that planDuplicateReplacement reads at once. It is small because the
+// duplicateCheckBatchSize is the number of keys that preventDuplicateSiblings reads at once. It is small because the
 // stored values may be far larger than the imported values.
 const duplicateCheckBatchSize = 64
 
-// An importWrite holds the write options and the result for one record.
-type importWrite struct {
+// An plannedWrite holds the write options and the result for one record.
+type plannedWrite struct {
 	// replaces names the stored siblings that the write supersedes, or is nil. It is set only if the cluster keeps
 	// siblings.
 	replaces kvstore.PutOption
@@ -442,10 +442,10 @@ type importWrite struct {
 	err      error
 }
 
-// planDuplicateReplacement keeps a retry or a second import from creating identical siblings. It reads the batch's
+// preventDuplicateSiblings keeps a retry or a second import from creating identical siblings. It reads the batch's
 // keys. If the value of batch[i] is already stored, it sets writes[i] to replace that copy. A record with
 // Overwrites set replaces all values of its key.
-func (im *importer) planDuplicateReplacement(ctx context.Context, batch []records.Record, writes []importWrite) {
+func (im *importer) preventDuplicateSiblings(ctx context.Context, batch []records.Record, writes []plannedWrite) {
 	later := map[[2]string]bool{}
 	overwritten := map[string]bool{}
 	for i, r := range slices.Backward(batch) {
@@ -465,16 +465,16 @@ func (im *importer) planDuplicateReplacement(ctx context.Context, batch []record
 			if err == nil && part[i].Overwrites {
 				writes[i].replaces = kvstore.Replaces(items[i].Version)
 			} else if err == nil {
-				writes[i].replaces = replaceDuplicateOption(items[i], part[i].Value)
+				writes[i].replaces = optionToReplaceEqualValue(items[i], part[i].Value)
 			}
 		}
 		writes = writes[len(part):]
 	}
 }
 
-// replaceDuplicateOption looks for the given value in the item and its siblings. It returns a put option that
+// optionToReplaceEqualValue looks for the given value in the item and its siblings. It returns a put option that
 // replaces the stored copy, or nil if there is none.
-func replaceDuplicateOption(it kvstore.Item, value string) kvstore.PutOption {
+func optionToReplaceEqualValue(it kvstore.Item, value string) kvstore.PutOption {
 	values := it.Siblings()
 	if values == nil && it.Found() {
 		values = []kvstore.Item{it}

@@ -57,7 +57,7 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 	if im.dryRun {
 		im.out.notef("a dry run asks no node; it assumes --max-key-bytes %d and --max-value-bytes %d", limits.KeyBytes, limits.ValueBytes)
 	}
-	for _, note := range append(source.Omissions(ctx), copyCaveat) {
+	for _, note := range append(source.DescribeSkippedData(ctx), copyCaveat) {
 		im.out.notef("%s", note)
 	}
 	err = im.handleBatches(ctx, source.Records(ctx, s.prefix, limits), handle)

@@ -141,11 +141,11 @@ func explainCommand(out *output) *cobra.Command {
 		for _, s := range e.Silent {
 			silent[s.Node] = fmt.Sprint(s.Err)
 		}
-		data := jsonObject{"key": records.Bytes(args[0]), "token": formatToken(e.Token), "partition": e.Partition, "epoch": e.Epoch,
+		data := jsonObject{"key": records.TextOrBase64(args[0]), "token": formatToken(e.Token), "partition": e.Partition, "epoch": e.Epoch,
 			"replicas": replicas, "fallbacks": nonNilSlice(e.Fallbacks), "silent": silent,
 			"promised": e.Promised.UTC(), "horizon": e.Horizon.UTC()}
 		if group.given {
-			data["group"] = records.Bytes(string(group.Group))
+			data["group"] = records.TextOrBase64(string(group.Group))
 		}
 		return out.printResult(data, e.String())
 	})

@@ -30,7 +30,7 @@ type itemJSON struct {
 type jsonText = records.Text
 
 func itemToJSON(it kvstore.Item) itemJSON {
-	named := records.Record{Key: it.Key}.Object()
+	named := records.Record{Key: it.Key}.JSONObject()
 	j := itemJSON{Group: named.Group, Key: named.Key, Item: itemjson.FromItem[jsonText](it), Version: it.Version, Modified: it.Modified.UTC()}
 	j.Value = new(jsonText(it.Value))
 	if s, ok := decodeCRDT(it); ok {

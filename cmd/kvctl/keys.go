@@ -22,21 +22,21 @@ const maxValueBytes = 8 << 20
 
 func addLevelFlag(cmd *cobra.Command) *kvstore.Consistency {
 	level := new(kvstore.Consistency)
-	cmd.Flags().Var(levelFlag(level), "level",
+	cmd.Flags().Var(consistencyFlag(level), "level",
 		"how many replicas must answer: one, quorum, all, strong, local-quorum, ... (default the node's)")
 	return level
 }
 
 func addTTLFlag(cmd *cobra.Command, usage string) *time.Duration {
 	ttl := new(time.Duration)
-	cmd.Flags().Var(newParsedFlag(ttl, "duration", records.ParseTTL), "ttl", usage)
+	cmd.Flags().Var(newFlagWithParser(ttl, "duration", records.ParseTTL), "ttl", usage)
 	return ttl
 }
 
 // addReplacesFlag adds --replaces to cmd. Without the flag the returned option stays nil, which the store ignores.
 func addReplacesFlag(cmd *cobra.Command) *kvstore.WriteOption {
 	option := new(kvstore.WriteOption)
-	cmd.Flags().Var(newParsedFlag(option, "version", func(s string) (kvstore.WriteOption, error) {
+	cmd.Flags().Var(newFlagWithParser(option, "version", func(s string) (kvstore.WriteOption, error) {
 		var v kvstore.Version
 		err := v.UnmarshalText([]byte(s))
 		return kvstore.Replaces(v), err
@@ -175,7 +175,7 @@ all keys of the cluster are read. A prefix alone leaves out the keys of groups.`
 		if err := selected.validate(); err != nil {
 			return err
 		}
-		if !afterGroup.given && cursor.IsItemName(*after, string(group.Group)) {
+		if !afterGroup.given && cursor.IsItemNameRatherThanCursor(*after, string(group.Group)) {
 			afterGroup = group
 		}
 		var opts []kvstore.ScanOption

@@ -40,14 +40,14 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 	}
 	ttl := 30 * time.Second
 	f := cmd.Flags()
-	f.Var(newParsedFlag(&ttl, "duration", records.ParseTTL), "ttl", "how long the lock stays taken after its holder has died (default 30s)")
+	f.Var(newFlagWithParser(&ttl, "duration", records.ParseTTL), "ttl", "how long the lock stays taken after its holder has died (default 30s)")
 	noWait := f.Bool("no-wait", false, "exit at once if the lock is held")
 	heldCode := f.Uint8("held-exit-code", exitConflict, "the exit `code` if --no-wait finds the lock held")
 	group := addGroupFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if _, err := exec.LookPath(args[1]); err != nil {
 			// Report a missing command now, before a possibly long wait for the lock.
-			return wrapExecError(err)
+			return withShellExitCode(err)
 		}
 		name := group.key(args[0])
 		l, err := lock.Try(ctx, r.Client, name, ttl)
@@ -61,7 +61,7 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 		case errors.Is(err, lock.ErrHeld):
 			return exitError{err, int(*heldCode)}
 		case err != nil:
-			return wrapWriteError(err)
+			return withWriteExitCode(err)
 		}
 		result := runUnderLock(ctx, out, l, ttl, args[1:])
 		err = l.Release(context.WithoutCancel(ctx))
@@ -101,7 +101,7 @@ func runUnderLock(ctx context.Context, out *output, l *lock.Lock, ttl time.Durat
 	}
 	if err := j.start(out); err != nil {
 		j.stopWatchdog()
-		return wrapExecError(err)
+		return withShellExitCode(err)
 	}
 
 	// Stop the job only once, so that its grace period starts at the first SIGTERM. Later calls wait for the first
@@ -140,8 +140,8 @@ func awaitJob(j *job, signals <-chan os.Signal) (signalled bool, err error) {
 	}
 }
 
-// wrapExecError gives a failure to start a command the exit code that a shell would use.
-func wrapExecError(err error) error {
+// withShellExitCode gives a failure to start a command the exit code that a shell would use.
+func withShellExitCode(err error) error {
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 		return exitError{err, exitNoCommand}
 	}

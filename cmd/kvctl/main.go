@@ -67,7 +67,7 @@ func rootCommand(out *output) *cobra.Command {
 		SilenceErrors: true, SilenceUsage: true, Version: currentBuildInfo().String(),
 	}
 	root.SetFlagErrorFunc(flagError)
-	root.PersistentFlags().VarP(newParsedFlag(&out.json, "table|json", parseOutputFormat), "output", "o", "the output format (default table)")
+	root.PersistentFlags().VarP(newFlagWithParser(&out.json, "table|json", parseOutputFormat), "output", "o", "the output format (default table)")
 	cobra.EnableCommandSorting = false
 	group := func(title string, commands ...func(*output) *cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
@@ -82,7 +82,7 @@ func rootCommand(out *output) *cobra.Command {
 	group("Keys", getCommand, putCommand, delCommand, touchCommand, scanCommand, watchCommand, importCommand, exportCommand,
 		undoCommand, lockCommand)
 	group("The cluster", statusCommand, waitCommand, ringCommand, explainCommand, repairCommand, compactCommand, benchCommand)
-	group("Reports", topCommand, usageCommand, slowCommand)
+	group("Reports", topCommand, usageCommand, slowCallsCommand)
 	group("Members", planCommand, changeCommand, abortCommand, leaveCommand, removeCommand, recoverCommand, upgradeCommand)
 	root.AddCommand(versionCommand(out))
 	root.InitDefaultCompletionCmd()

@@ -134,7 +134,7 @@ use it to replace a member in a single change.`,
 		r.warnAboutRisks(ctx, out, planned)
 		for p, err := range r.Change(ctx, c) {
 			if err != nil {
-				return wrapChangeError(ctx, err)
+				return explainUnfinishedChange(ctx, err)
 			}
 			out.printProgress("%v", p)
 		}
@@ -142,9 +142,9 @@ use it to replace a member in a single change.`,
 	})
 }
 
-// wrapChangeError explains that a membership change may continue if kvctl was interrupted or the outcome is
+// explainUnfinishedChange explains that a membership change may continue if kvctl was interrupted or the outcome is
 // unknown.
-func wrapChangeError(ctx context.Context, err error) error {
+func explainUnfinishedChange(ctx context.Context, err error) error {
 	const advice = "the change may go on: 'kvctl change' follows it, 'kvctl abort' stops it"
 	if ctx.Err() != nil {
 		return exitf(exitInterrupted, "interrupted; %s", advice)
@@ -200,7 +200,7 @@ func leaveCommand(out *output) *cobra.Command {
 			return node.Leave(ctx)
 		}
 		if err := withProgress(ctx, out, r.Status, leave); err != nil {
-			return wrapChangeError(ctx, r.addLeaveAdvice(ctx, args[0], err))
+			return explainUnfinishedChange(ctx, r.addLeaveAdvice(ctx, args[0], err))
 		}
 		return out.printResult(jsonObject{"left": args[0]}, args[0]+" has left; stop it and delete its directory")
 	})
@@ -257,7 +257,7 @@ A member that answers is refused: use 'kvctl leave', or stop it first.`,
 			return r.Remove(ctx, args[0])
 		}
 		if err := withProgress(ctx, out, r.Status, remove); err != nil {
-			return wrapChangeError(ctx, err)
+			return explainUnfinishedChange(ctx, err)
 		}
 		return out.printResult(jsonObject{"removed": args[0]}, args[0]+" is removed")
 	})

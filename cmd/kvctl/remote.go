@@ -31,7 +31,7 @@ type remote struct {
 
 // withCluster adds the connection flags to cmd, and makes cmd connect to the cluster and call run.
 func withCluster(cmd *cobra.Command, run func(ctx context.Context, r *remote, args []string) error) *cobra.Command {
-	return withRemote(cmd, func(ctx context.Context, r *remote, args []string) error {
+	return withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if err := r.connect(ctx); err != nil {
 			return err
 		}
@@ -40,8 +40,8 @@ func withCluster(cmd *cobra.Command, run func(ctx context.Context, r *remote, ar
 	})
 }
 
-// withRemote is like withCluster, but does not connect. The callback must call connect if it needs the cluster.
-func withRemote(cmd *cobra.Command, run func(ctx context.Context, r *remote, args []string) error) *cobra.Command {
+// withClusterConnectionFlags is like withCluster, but does not connect. The callback must call connect if it needs the cluster.
+func withClusterConnectionFlags(cmd *cobra.Command, run func(ctx context.Context, r *remote, args []string) error) *cobra.Command {
 	var (
 		r          remote
 		files      tlsFiles
@@ -92,7 +92,7 @@ func (r *remote) connect(ctx context.Context) error {
 	dialing, stopDialing := context.WithCancel(ctx)
 	defer stopDialing()
 	// ports receives one result per address and is never closed.
-	ports := make(chan portInfo, len(r.addrs))
+	ports := make(chan portProbeResult, len(r.addrs))
 	probe := func() {
 		for _, addr := range r.addrs {
 			go func() {
@@ -155,9 +155,9 @@ func (r *remote) normalizeAddresses() error {
 	return nil
 }
 
-// A portInfo is the result of probing an address. Its exported fields are the JSON that 'kvctl serve' returns at
+// A portProbeResult is the result of probing an address. Its exported fields are the JSON that 'kvctl serve' returns at
 // nodePath.
-type portInfo struct {
+type portProbeResult struct {
 	NodeID string `json:"node_id"`
 	Listen string `json:"listen"`
 
@@ -170,8 +170,8 @@ const nodePath = "/node"
 
 // probePort finds out what listens at addr. It sends an HTTP request without credentials, which a Redis port
 // rejects as a bad command.
-func (r *remote) probePort(ctx context.Context, addr string) portInfo {
-	p := portInfo{addr: addr}
+func (r *remote) probePort(ctx context.Context, addr string) portProbeResult {
+	p := portProbeResult{addr: addr}
 	dial := new(net.Dialer).DialContext
 	if r.options.TLS != nil {
 		dial = (&tls.Dialer{Config: r.options.TLS}).DialContext
@@ -227,8 +227,8 @@ func speaksTLS(ctx context.Context, addr string) bool {
 
 // collectHTTPPorts returns the first HTTP port that answered a probe, and any others that answer shortly
 // afterwards. The others are needed if the first port's node has not joined the cluster.
-func (r *remote) collectHTTPPorts(first portInfo, others <-chan portInfo) []portInfo {
-	all := []portInfo{first}
+func (r *remote) collectHTTPPorts(first portProbeResult, others <-chan portProbeResult) []portProbeResult {
+	all := []portProbeResult{first}
 	late := time.After(probeDelay)
 	for range len(r.addrs) - 1 {
 		select {
@@ -244,11 +244,11 @@ func (r *remote) collectHTTPPorts(first portInfo, others <-chan portInfo) []port
 }
 
 // mayBeReachable returns false if the node listens only on another machine's loopback interface.
-func (p portInfo) mayBeReachable() bool { return !isLoopback(p.Listen) || isLoopback(p.addr) }
+func (p portProbeResult) mayBeReachable() bool { return !isLoopback(p.Listen) || isLoopback(p.addr) }
 
 // dialDiscoveredNodes connects to the node addresses that HTTP ports reported. It verifies the node ID, because
 // from another machine or through a tunnel such an address may lead to a different cluster.
-func (r *remote) dialDiscoveredNodes(ctx context.Context, ports []portInfo) (err error) {
+func (r *remote) dialDiscoveredNodes(ctx context.Context, ports []portProbeResult) (err error) {
 	p := ports[0]
 	elsewhere := usagef("the node behind %s listens at %s, which does not lead to it from here; "+
 		"give an --addr that reaches its --listen port", p.addr, p.Listen)

@@ -61,8 +61,8 @@ func printReportOmissions(out *output, scope report.Scope) {
 	}
 }
 
-// formatName formats a key or group as a table cell.
-func formatName(n report.Name) string {
+// formatKeyOrGroup formats a key or group as a table cell.
+func formatKeyOrGroup(n report.Name) string {
 	text := "-"
 	switch n.Kind {
 	case report.Key:
@@ -96,7 +96,7 @@ func topCommand(out *output) *cobra.Command {
 			out.notef("no calls in the last minute")
 		}
 		return printRows(out, list.Rows, limit(), "reads/s\twrites/s\tkey", func(k report.HotKey) string {
-			return fmt.Sprintf("%.2f\t%.2f\t%s", k.ReadsPerSecond, k.WritesPerSecond, formatName(k.Name))
+			return fmt.Sprintf("%.2f\t%.2f\t%s", k.ReadsPerSecond, k.WritesPerSecond, formatKeyOrGroup(k.Name))
 		})
 	})
 }
@@ -119,9 +119,9 @@ func failureGroupOf(c report.SlowCall) failureGroup {
 	return failureGroup{c.Node, c.Call, c.WaitedFor, c.Error}
 }
 
-// collapseFailures keeps only the latest call of each failureGroup, and appends the number of calls in the group to
+// mergeRepeatedFailures keeps only the latest call of each failureGroup, and appends the number of calls in the group to
 // that call's error text. It keeps all ungrouped calls.
-func collapseFailures(calls []report.SlowCall) (kept []report.SlowCall) {
+func mergeRepeatedFailures(calls []report.SlowCall) (kept []report.SlowCall) {
 	slices.SortStableFunc(calls, func(a, b report.SlowCall) int { return b.Time.Compare(a.Time) })
 	counts := map[failureGroup]int{}
 	for _, c := range calls {
@@ -141,7 +141,7 @@ func collapseFailures(calls []report.SlowCall) (kept []report.SlowCall) {
 	return kept
 }
 
-func slowCommand(out *output) *cobra.Command {
+func slowCallsCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "slow", Args: argCountBetween(0, 0), Short: "Show recent slow and failed calls, and what they waited for",
 		Long: `Show the latest calls that took more than 100 ms or failed, slowest first.
@@ -158,7 +158,7 @@ calls on the key, or for the caller's function. Calls are kept for up to an hour
 		}
 		defer printReportOmissions(out, list.Scope)
 		if !out.json && limit() < math.MaxInt32 {
-			list.Rows = collapseFailures(list.Rows)
+			list.Rows = mergeRepeatedFailures(list.Rows)
 		}
 		var rows []slowCallJSON
 		for _, call := range activity.LatestCalls(list.Rows, limit()) {
@@ -174,7 +174,7 @@ calls on the key, or for the caller's function. Calls are kept for up to an hour
 }
 
 func formatSlowCall(c slowCallJSON) string {
-	name := formatName(c.Name)
+	name := formatKeyOrGroup(c.Name)
 	if c.Keys > 1 {
 		name += fmt.Sprintf(" and %d more", c.Keys-1)
 	}
@@ -220,11 +220,11 @@ compression and replication.`,
 		}
 		if *largest {
 			return printRows(out, u.Largest, limit(), "bytes\tshare\tkeys\tkey or group", func(n report.NamedSize) string {
-				return formatSize(n.Size) + formatName(n.Name)
+				return formatSize(n.Size) + formatKeyOrGroup(n.Name)
 			})
 		}
 		return printRows(out, u.Prefixes, limit(), "bytes\tshare\tkeys\tprefix", func(p report.PrefixSize) string {
-			name := formatName(report.Name{Kind: report.Key, Key: p.Prefix, Truncated: p.Truncated})
+			name := formatKeyOrGroup(report.Name{Kind: report.Key, Key: p.Prefix, Truncated: p.Truncated})
 			if string(p.Prefix) == o.Prefix {
 				name += " (no further / or :)"
 			}
@@ -249,7 +249,7 @@ func printUsageSummary(out *output, u *report.Usage, listedLargest bool) {
 	} else {
 		if !listedLargest && len(u.Largest) > 0 {
 			first := u.Largest[0]
-			text += fmt.Sprintf("\nthe largest is %s with %s; --largest lists more", formatName(first.Name), usage.FormatBytes(first.Bytes))
+			text += fmt.Sprintf("\nthe largest is %s with %s; --largest lists more", formatKeyOrGroup(first.Name), usage.FormatBytes(first.Bytes))
 		}
 		out.printResult(nil, text)
 	}

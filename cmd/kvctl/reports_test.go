@@ -16,7 +16,7 @@ func TestCollapseFailures(t *testing.T) {
 	latest := put
 	latest.Time = time.Unix(1, 0)
 	latest.Key = "another"
-	got := collapseFailures([]report.SlowCall{slow, slow, put, get, latest, put})
+	got := mergeRepeatedFailures([]report.SlowCall{slow, slow, put, get, latest, put})
 	latest.Error = "overloaded (latest of 3)"
 	require.Equal(t, []report.SlowCall{latest, slow, slow, get}, got)
 }

@@ -58,7 +58,7 @@ func restoreCommand(out *output) *cobra.Command {
 	f.StringVar(&o.NodeID, "node-id", "", "the new node's `name` (default random)")
 	f.StringVar(&o.Cluster, "cluster", "", "the new cluster's `name` (default kvstore)")
 	f.StringVar(&o.ColdDir, "cold-dir", "", "the second `directory` of sources that are stopped nodes, if they have one")
-	f.Var(newParsedFlag(&o.Before, "time", parseTimeOrAge), "before", beforeHelp)
+	f.Var(newFlagWithParser(&o.Before, "time", parseTimeOrAge), "before", beforeHelp)
 	f.BoolVar(&o.AllowPartial, "allow-partial", false, "continue even if some partitions are in no source")
 	f.BoolVar(&o.Strict, "strict", false, "fail if acknowledged writes may be missing (default: warn)")
 	return cmd
@@ -171,12 +171,12 @@ that of 'backup --keep' for the newest backup of each node.`,
 	f := cmd.Flags()
 	f.StringVar(&dir, "dir", "", "the same as the argument")
 	f.StringVar(&o.ColdDir, "cold-dir", "", "the node's second `directory`, if it has one")
-	f.Var(newParsedFlag(&o.Before, "time", parseTimeOrAge), "before", beforeHelp)
+	f.Var(newFlagWithParser(&o.Before, "time", parseTimeOrAge), "before", beforeHelp)
 	f.BoolVar(&strict, "strict", false, "fail unless a single directory holds a whole cluster")
 	addDurationFlag(f, &maxAge, "max-age", 0, "fail if writes that are older than this may be missing; implies --strict")
 	f.BoolVar(&compare, "compare", false, "also compare the archive with the running cluster, key by key")
 	access.addFlags(f)
-	connected := withRemote(cmd, check).RunE
+	connected := withClusterConnectionFlags(cmd, check).RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if compare {
 			return connected(cmd, args)

@@ -45,8 +45,8 @@ func (s *selection) validate() error {
 	return nil
 }
 
-// inGroups reports whether only keys of groups are selected.
-func (s *selection) inGroups() bool { return s.group.given || s.groupPrefix.given }
+// selectsKeyGroups reports whether only keys of groups are selected.
+func (s *selection) selectsKeyGroups() bool { return s.group.given || s.groupPrefix.given }
 
 // String describes the selection in words that can follow "the keys".
 func (s *selection) String() string {
@@ -69,7 +69,7 @@ func (s *selection) scan(
 	opts ...kvstore.ScanOption,
 ) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
-		allGroups, err := s.checkGrant(ctx, r, out)
+		groupScanPrefix, err := s.checkGrant(ctx, r, out)
 		if err != nil {
 			yield(kvstore.Item{}, err)
 			return
@@ -77,7 +77,7 @@ func (s *selection) scan(
 		prefix := s.prefix
 		opts := slices.Clip(opts)
 		if s.groupPrefix.given {
-			prefix = allGroups
+			prefix = groupScanPrefix
 		} else if s.group.given {
 			opts = append(opts, s.group.Group)
 		}
@@ -92,8 +92,8 @@ func (s *selection) scan(
 				return
 			}
 		}
-		if !failed && !s.inGroups() && s.prefix != "" {
-			s.searchOmittedGroups(ctx, kv, out, time.Since(began), level, kvstore.Prefix(allGroups), kvstore.KeysOnly)
+		if !failed && !s.selectsKeyGroups() && s.prefix != "" {
+			s.warnIfPrefixMatchesGroup(ctx, kv, out, time.Since(began), level, kvstore.Prefix(groupScanPrefix), kvstore.KeysOnly)
 		}
 	}
 }
@@ -103,7 +103,7 @@ func (s *selection) scan(
 // It also returns the key prefix with which this client can scan all key groups. That is groupMarker if the client
 // may read every key. A client with a limited grant may not scan that prefix, so the result is "" if the grant is
 // limited or unknown.
-func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (allGroups string, err error) {
+func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (groupScanPrefix string, err error) {
 	if r.Client == nil || s.group.given {
 		// No keys can be hidden: grants do not apply to an archive, and they allow either all of a group or none of
 		// it.
@@ -131,10 +131,10 @@ func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (all
 	return "", nil
 }
 
-// searchOmittedGroups warns if s.prefix matches the name of a key group, because a prefix scan skips the keys in
+// warnIfPrefixMatchesGroup warns if s.prefix matches the name of a key group, because a prefix scan skips the keys in
 // groups. Groups have no index, so this takes a second scan, which stops at the first match. Its timeout, if any,
 // grows with scanTime, the duration of the first scan.
-func (s *selection) searchOmittedGroups(
+func (s *selection) warnIfPrefixMatchesGroup(
 	ctx context.Context, kv kvstore.KV, out *output, scanTime time.Duration, opts ...kvstore.ScanOption,
 ) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -151,14 +151,14 @@ func (s *selection) searchOmittedGroups(
 			return
 		}
 		if groupHasPrefix(it.Key, s.prefix) {
-			s.warnAboutOmittedGroup(out, it.Key)
+			s.warnPrefixSkipsGroups(out, it.Key)
 			return
 		}
 	}
 }
 
-// warnAboutOmittedGroup tells the user that s.prefix has left out groups, with the group of key as an example.
-func (s *selection) warnAboutOmittedGroup(out *output, key string) {
+// warnPrefixSkipsGroups tells the user that s.prefix has left out groups, with the group of key as an example.
+func (s *selection) warnPrefixSkipsGroups(out *output, key string) {
 	example, _, _ := kvstore.SplitKey(key)
 	out.notef("the keys of groups such as %q are left out; select them with --group-prefix %q", example, s.prefix)
 }

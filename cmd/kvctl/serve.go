@@ -258,7 +258,7 @@ func (s *server) handleNodeInfo(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	json.NewEncoder(w).Encode(portInfo{NodeID: s.id, Listen: s.listen})
+	json.NewEncoder(w).Encode(portProbeResult{NodeID: s.id, Listen: s.listen})
 }
 
 // handleNoRoute answers requests for "/" with a 404 that lists the valid paths. Requests for the key ".." also end

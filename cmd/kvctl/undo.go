@@ -33,13 +33,13 @@ Keys that have changed since are listed and skipped. It is safe to repeat.`,
 	)
 	f := cmd.Flags()
 	from := f.String("from", "", "the `URL` of the cluster's archive: "+urlForms)
-	f.Var(newParsedFlag(&since, "time", parseTimeOrAge), "since",
+	f.Var(newFlagWithParser(&since, "time", parseTimeOrAge), "since",
 		"when the bad writes began, such as 2026-01-02T09:00:00Z, or how long ago")
-	f.Var(newParsedFlag(&until, "time", parseTimeOrAge), "until", "when they ended; 0s is now")
+	f.Var(newFlagWithParser(&until, "time", parseTimeOrAge), "until", "when they ended; 0s is now")
 	selected := addSelectionFlags(cmd)
 	dry := f.Bool("dry-run", false, "only list what it would do")
 	access.addFlags(f)
-	return withRemote(cmd, func(ctx context.Context, r *remote, _ []string) error {
+	return withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, _ []string) error {
 		switch err := selected.validate(); {
 		case err != nil:
 			return err
@@ -68,9 +68,11 @@ Keys that have changed since are listed and skipped. It is safe to repeat.`,
 		if err != nil && done == nil {
 			return err
 		}
-		isOmitted := func(u backup.Undone) bool { return !selected.inGroups() && !strings.HasPrefix(u.Key, selected.prefix) }
+		isOmitted := func(u backup.Undone) bool {
+			return !selected.selectsKeyGroups() && !strings.HasPrefix(u.Key, selected.prefix)
+		}
 		if i := slices.IndexFunc(done, isOmitted); i >= 0 {
-			selected.warnAboutOmittedGroup(out, done[i].Key)
+			selected.warnPrefixSkipsGroups(out, done[i].Key)
 			done = slices.DeleteFunc(done, isOmitted)
 		}
 		return cmp.Or(err, printUndoResults(out, selected.group, done, *dry))

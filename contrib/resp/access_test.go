@@ -200,7 +200,7 @@ func TestGrantsThatChangeWhileExecWaitsRefuseAllOfIt(t *testing.T) {
 		return len(s.keyQueues.mu.waiting["cart/1"]) == 1
 	})
 	require.NoError(t, s.db.SetGrants([]kvstore.Grant{{Name: "shop", Tokens: shop.Tokens, Write: shop.Write}}))
-	waiting := s.keyQueues.nextGroup("cart/1", 0)
+	waiting := s.keyQueues.dequeueWaitersForNextWrite("cart/1", 0)
 	waiting[0].lead <- waiting
 
 	require.Regexp(t, "^-NOPERM ", w.reply())

@@ -20,19 +20,19 @@ import (
 const errCrossSlot replyError = "CROSSSLOT Keys in request don't hash to the same slot: " +
 	"kvstore runs a script or transaction on one key only; for several, use a plain pipeline (redis-py: transaction=False)"
 
-// A keyNeededError aborts a script or transaction that started without a key but then used one. The command is
+// A undeclaredKeyError aborts a script or transaction that started without a key but then used one. The command is
 // restarted with that key.
-type keyNeededError string
+type undeclaredKeyError string
 
-func (keyNeededError) Error() string { return "the command must restart with its key" }
+func (undeclaredKeyError) Error() string { return "the command must restart with its key" }
 
-// runAtomicGroup runs requests for one key in order, as a single atomic update. The changes of a failed request are
+// runAsOneAtomicUpdate runs requests for one key in order, as a single atomic update. The changes of a failed request are
 // undone.
-func runAtomicGroup(rs []*request) error {
+func runAsOneAtomicUpdate(rs []*request) error {
 	first := rs[0]
 	edit := func(pending *pendingValue) error {
 		for _, r := range rs {
-			r.editOrUndo(first.ctx, pending)
+			r.editWithRollback(first.ctx, pending)
 		}
 		return nil
 	}
@@ -49,8 +49,8 @@ func runAtomicGroup(rs []*request) error {
 // again if it turns out to use a key.
 func runAtomic(r *request) error {
 	if r.key == "" {
-		r.editOrUndo(r.ctx, &pendingValue{now: r.server.db.Time()})
-		key, needed := errors.AsType[keyNeededError](r.err)
+		r.editWithRollback(r.ctx, &pendingValue{now: r.server.db.Time()})
+		key, needed := errors.AsType[undeclaredKeyError](r.err)
 		if !needed {
 			return r.err
 		}
@@ -61,10 +61,10 @@ func runAtomic(r *request) error {
 	return r.err
 }
 
-// editOrUndo runs the command on the pending value, and rolls the value back if the command fails. The command also
+// editWithRollback runs the command on the pending value, and rolls the value back if the command fails. The command also
 // fails if there is no memory for its reply. That must be checked before the update commits, because a committed
 // command cannot be retried.
-func (r *request) editOrUndo(ctx context.Context, pending *pendingValue) {
+func (r *request) editWithRollback(ctx context.Context, pending *pendingValue) {
 	before := *pending
 	own := r.ctx
 	r.reply = r.reply[:0]
@@ -76,7 +76,7 @@ func (r *request) editOrUndo(ctx context.Context, pending *pendingValue) {
 	r.ctx = own
 	r.pending = nil
 	if r.err == nil {
-		r.err = r.reserveReply(r.replyBytes())
+		r.err = r.reserveReplyMemory(r.replyBytes())
 	}
 	if r.err == errNoReplyMemory {
 		r.err = bridge.ErrFull
@@ -109,7 +109,7 @@ func (r *request) runNested(args [][]byte) (*request, error) {
 	inner := &request{conn: r.conn, args: args, ctx: r.ctx, pending: r.pending, key: r.pending.key, nested: true}
 	inner.err = inner.findCommand()
 	if inner.err == nil {
-		inner.err = inner.checkNestable()
+		inner.err = inner.checkAllowedInScriptOrTx()
 	}
 	if inner.err != nil {
 		return inner, nil
@@ -121,7 +121,7 @@ func (r *request) runNested(args [][]byte) (*request, error) {
 			// Using a second key aborts the script or transaction, whether or not the client may access that key.
 			return nil, cmp.Or[error](denial, errCrossSlot)
 		case !r.pending.hasKey && denial == nil:
-			return nil, keyNeededError(key)
+			return nil, undeclaredKeyError(key)
 		}
 	}
 	switch {
@@ -139,13 +139,13 @@ func (r *request) runNested(args [][]byte) (*request, error) {
 			return inner, runScript(inner)
 		}
 	default:
-		inner.runOrUndo()
+		inner.runWithRollback()
 	}
 	return inner, nil
 }
 
-// runOrUndo runs a command inside a script or transaction, and undoes its changes if it fails.
-func (r *request) runOrUndo() {
+// runWithRollback runs a command inside a script or transaction, and undoes its changes if it fails.
+func (r *request) runWithRollback() {
 	before := *r.pending
 	switch c := r.cmd; {
 	case c.edit != nil:
@@ -160,8 +160,8 @@ func (r *request) runOrUndo() {
 	}
 }
 
-// checkNestable returns an error if the command is not allowed inside a script or transaction.
-func (r *request) checkNestable() error {
+// checkAllowedInScriptOrTx returns an error if the command is not allowed inside a script or transaction.
+func (r *request) checkAllowedInScriptOrTx() error {
 	switch {
 	case r.cmd.hasFlag(flagUnsupported):
 		return r.cmd.run(r)

@@ -20,16 +20,16 @@ type sendCoalescer struct {
 	yielder  bridge.Courtesy
 }
 
-// A messageHolder is a node that delays its outgoing messages between Hold and Release.
-type messageHolder interface {
+// A outgoingMessageDelayer is a node that delays its outgoing messages between Hold and Release.
+type outgoingMessageDelayer interface {
 	Hold()
 	Release()
 }
 
-// beginCommands marks a connection as busy. Call it before running commands, and call endCommands before sending
-// their replies. If other connections are busy, beginCommands may hold back the messages to other nodes while it
+// markConnBusyAndYield marks a connection as busy. Call it before running commands, and call markConnIdle before sending
+// their replies. If other connections are busy, markConnBusyAndYield may hold back the messages to other nodes while it
 // yields the CPU, so that the messages of those connections are sent as one batch.
-func (s *sendCoalescer) beginCommands(node messageHolder) {
+func (s *sendCoalescer) markConnBusyAndYield(node outgoingMessageDelayer) {
 	alone := s.busy.Add(1) == 1
 	if alone {
 		return
@@ -46,4 +46,4 @@ func (s *sendCoalescer) beginCommands(node messageHolder) {
 	s.yielding.Store(false)
 }
 
-func (s *sendCoalescer) endCommands() { s.busy.Add(-1) }
+func (s *sendCoalescer) markConnIdle() { s.busy.Add(-1) }

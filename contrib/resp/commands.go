@@ -28,7 +28,7 @@ type command struct {
 	// batched.
 	runBatch func([]*request) bool
 	// edit executes one request inside an atomic update, by reading and modifying request.pending. If edit is set,
-	// init sets runCombined to runAtomicGroup.
+	// init sets runCombined to runAsOneAtomicUpdate.
 	edit func(*request) error
 }
 
@@ -85,13 +85,13 @@ var commandsByName = map[string]*command{}
 
 func init() {
 	for _, c := range []*command{
-		{name: "get", arity: 2, class: classRead, flags: flagOneKey | flagFetches, run: get, runBatch: getBatch},
+		{name: "get", arity: 2, class: classRead, flags: flagOneKey | flagFetches, run: get, runBatch: tryRunGetsAsBatch},
 		{name: "strlen", arity: 2, class: classRead, flags: flagOneKey, run: strlen},
 		{name: "getrange", arity: 4, class: classRead, flags: flagOneKey | flagFetches, run: getrange},
 		{name: "mget", arity: -2, class: classRead, flags: flagAllKeys, run: mget},
-		{name: "set", arity: -3, class: classWrite, flags: flagOneKey | flagWrites, run: set, runBatch: setBatch},
-		{name: "setex", arity: 4, class: classWrite, flags: flagOneKey | flagWrites, run: set, runBatch: setBatch},
-		{name: "psetex", arity: 4, class: classWrite, flags: flagOneKey | flagWrites, run: set, runBatch: setBatch},
+		{name: "set", arity: -3, class: classWrite, flags: flagOneKey | flagWrites, run: set, runBatch: tryRunSetsAsBatch},
+		{name: "setex", arity: 4, class: classWrite, flags: flagOneKey | flagWrites, run: set, runBatch: tryRunSetsAsBatch},
+		{name: "psetex", arity: 4, class: classWrite, flags: flagOneKey | flagWrites, run: set, runBatch: tryRunSetsAsBatch},
 		{name: "mset", arity: -3, class: classWrite, flags: flagPairKeys | flagWrites, run: mset},
 
 		{name: "setnx", arity: 3, class: classReadWrite, flags: flagOneKey | flagWrites, edit: setnx},
@@ -111,7 +111,7 @@ func init() {
 		{name: "evalsha", arity: -3, class: classRead, flags: flagScript | flagWrites | flagFetches, edit: runScript},
 		{name: "eval_ro", arity: -3, class: classRead, flags: flagScript | flagFetches, edit: runScript},
 		{name: "evalsha_ro", arity: -3, class: classRead, flags: flagScript | flagFetches, edit: runScript},
-		{name: "script", arity: -2, class: classAnyGrant, run: manageScripts},
+		{name: "script", arity: -2, class: classAnyGrant, run: scriptCommand},
 
 		{name: "incr", arity: 2, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: counterCommand(+1)},
 		{name: "incrby", arity: 3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: counterCommand(+1)},
@@ -183,7 +183,7 @@ func init() {
 		{name: "asking", arity: 1, class: classAnyGrant, run: answerOK},
 	} {
 		if c.edit != nil {
-			c.runCombined = runAtomicGroup
+			c.runCombined = runAsOneAtomicUpdate
 		}
 		if c.edit != nil && c.run == nil {
 			c.run = runAtomic
@@ -221,13 +221,13 @@ func lookUpCommand(name []byte) *command {
 	return commandsByName[string(lower)]
 }
 
-// An unsupportedGroup lists Redis commands that kvstore rejects for the same reason.
-type unsupportedGroup struct {
+// An unsupportedCommandList lists Redis commands that kvstore rejects for the same reason.
+type unsupportedCommandList struct {
 	names, reason string
 	flags         commandFlags
 }
 
-var unsupportedCommands = []unsupportedGroup{
+var unsupportedCommands = []unsupportedCommandList{
 	{"RENAME RENAMENX SMOVE COPY SUNIONSTORE SINTERSTORE SDIFFSTORE", "no step covers two keys; read one and write the other",
 		flagOneKey | flagWrites},
 	{"SPOP SETRANGE SETBIT", "a script can read the value and change it in one step; use EVAL", flagOneKey | flagWrites},

@@ -141,7 +141,9 @@ func TestDocsNameEveryCommand(t *testing.T) {
 	docs, err := os.ReadFile("../../docs/redis.md")
 	require.NoError(t, err)
 	for name, c := range commandsByName {
-		if !slices.ContainsFunc(unsupportedCommands, func(f unsupportedGroup) bool { return slices.Contains(strings.Fields(f.names), strings.ToUpper(name)) }) {
+		if !slices.ContainsFunc(unsupportedCommands, func(f unsupportedCommandList) bool {
+			return slices.Contains(strings.Fields(f.names), strings.ToUpper(name))
+		}) {
 			require.Regexp(t, "`"+strings.ToUpper(c.name)+`\b`, string(docs))
 		}
 	}

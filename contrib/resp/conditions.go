@@ -16,7 +16,7 @@ var conditionalSet = &command{
 	class:       classReadWrite,
 	flags:       flagOneKey | flagWrites | flagFetches,
 	edit:        setConditionally,
-	runCombined: runAtomicGroup,
+	runCombined: runAsOneAtomicUpdate,
 }
 
 // hasOption reports whether a SET request has any of the named options.

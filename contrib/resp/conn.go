@@ -25,12 +25,12 @@ const (
 	// stallAfter is how long a socket write may block before the connection starts to buffer the client's further
 	// input. See readAhead.
 	stallAfter = 20 * time.Millisecond
-	// maxBacklogBytes limits the input that is read ahead while a write is blocked.
-	maxBacklogBytes = 32 << 20
+	// maxReadAheadBytes limits the input that is read ahead while a write is blocked.
+	maxReadAheadBytes = 32 << 20
 )
 
 // A conn is a client connection. Its fields belong to the goroutine that runs conn.serve. While that goroutine is
-// blocked in a write, conn.readAhead may use conn.backlog and conn.share.
+// blocked in a write, conn.readAhead may use conn.readAheadBuf and conn.share.
 type conn struct {
 	server *Server
 	id     int64
@@ -45,11 +45,11 @@ type conn struct {
 
 	in  inputBuffer
 	out []byte
-	// backlog holds input that was read ahead and has not yet been moved to the input buffer.
-	backlog      bytes.Buffer
-	share        budgetShare
-	replies      replyMemory
-	retryReplies retryReplies
+	// readAheadBuf holds input that was read ahead and has not yet been moved to the input buffer.
+	readAheadBuf    bytes.Buffer
+	share           budgetShare
+	replies         reservedReplyMemory
+	tryAgainReplies tryAgainReplies
 	// timedOut is set once a command in the current pipeline has timed out.
 	timedOut atomic.Bool
 	// writeDone tells readAhead that the blocked write has finished.
@@ -78,7 +78,7 @@ func newConn(s *Server, socket net.Conn) *conn {
 		readAheadSignal: make(chan struct{}, 2),
 	}
 	if s.opts.TLS == nil {
-		c.direct = directWriter(socket)
+		c.direct = newNonblockingWriter(socket)
 	}
 	c.caller.Store(&unauthenticatedCaller)
 	c.share.closeConn = c.closeSocket
@@ -120,16 +120,16 @@ func (c *conn) processInput() {
 		switch {
 		case r.err == nil:
 			r.free()
-			c.finishPipeline()
+			c.flushRepliesAndMaybeClose()
 			return
 		case r.err == errSkipping:
 			// The client already has an error reply for the skipped command.
 			c.closeGracefully()
 		case c.in.skipping:
 			c.tx.aborted = c.tx.open
-			c.finishRequests(r)
+			c.appendRepliesAndFree(r)
 		default:
-			c.finishRequests(r)
+			c.appendRepliesAndFree(r)
 			c.closeGracefully()
 		}
 	}
@@ -179,8 +179,8 @@ func (c *conn) closeGracefully() {
 // readInput waits for more input. It returns false if the connection should be closed.
 func (c *conn) readInput() bool {
 	size := c.in.nextCapacity()
-	if c.backlog.Len() == 0 {
-		c.backlog = bytes.Buffer{}
+	if c.readAheadBuf.Len() == 0 {
+		c.readAheadBuf = bytes.Buffer{}
 	}
 	if need := c.memoryUsage() - cap(c.in.buf) + size; !c.server.budget.tryReserve(&c.share, need) {
 		c.server.budget.setWaitingForClient(&c.share, false)
@@ -191,8 +191,8 @@ func (c *conn) readInput() bool {
 	c.server.budget.setWaitingForClient(&c.share, true)
 	c.in.prepareForRead()
 	var from io.Reader = c.stream
-	if c.backlog.Len() > 0 {
-		from = &c.backlog
+	if c.readAheadBuf.Len() > 0 {
+		from = &c.readAheadBuf
 	}
 	var deadline time.Time
 	if !c.isAuthenticated() {
@@ -200,13 +200,13 @@ func (c *conn) readInput() bool {
 	} else if c.in.hasPartialCommand() {
 		deadline = time.Now().Add(clientTimeout)
 	}
-	if c.socket.SetReadDeadline(deadline) != nil && c.backlog.Len() == 0 {
+	if c.socket.SetReadDeadline(deadline) != nil && c.readAheadBuf.Len() == 0 {
 		return false
 	}
 	// Server.Close interrupts reads by setting a deadline. The call above may have overwritten that deadline, so
 	// check for a shutdown after it.
 	if c.server.closing.Load() && c.endingSince.IsZero() {
-		// Skip the read, and let finishPipeline end the connection cleanly.
+		// Skip the read, and let flushRepliesAndMaybeClose end the connection cleanly.
 		return true
 	}
 	buf := c.in.buf
@@ -221,29 +221,29 @@ func (c *conn) readInput() bool {
 // pollInput waits up to the given time for input and adds it to the backlog. It returns an error if it read
 // nothing.
 func (c *conn) pollInput(wait time.Duration) error {
-	if c.isBacklogFull() || !c.reserveBacklog() {
+	if c.isReadAheadFull() || !c.reserveReadAheadMemory() {
 		return os.ErrDeadlineExceeded
 	}
 	_ = c.socket.SetReadDeadline(time.Now().Add(wait))
-	return c.readIntoBacklog()
+	return c.readAheadOnce()
 }
 
-// reserveBacklog reserves memory for reading more input ahead, and reports whether it succeeded. It always succeeds
+// reserveReadAheadMemory reserves memory for reading more input ahead, and reports whether it succeeded. It always succeeds
 // if the read-ahead buffer is empty, so that the server can find out whether the client has sent more.
-func (c *conn) reserveBacklog() bool {
-	if c.backlog.Len() == 0 || c.backlog.Available() >= inputBytes {
+func (c *conn) reserveReadAheadMemory() bool {
+	if c.readAheadBuf.Len() == 0 || c.readAheadBuf.Available() >= inputBytes {
 		return true
 	}
-	return c.server.budget.tryReserve(&c.share, c.memoryUsage()+c.backlog.Cap()+inputBytes)
+	return c.server.budget.tryReserve(&c.share, c.memoryUsage()+c.readAheadBuf.Cap()+inputBytes)
 }
 
-func (c *conn) isBacklogFull() bool { return c.backlog.Len()+inputBytes > maxBacklogBytes }
+func (c *conn) isReadAheadFull() bool { return c.readAheadBuf.Len()+inputBytes > maxReadAheadBytes }
 
-func (c *conn) readIntoBacklog() error {
-	c.backlog.Grow(inputBytes)
-	buf := c.backlog.AvailableBuffer()[:inputBytes]
+func (c *conn) readAheadOnce() error {
+	c.readAheadBuf.Grow(inputBytes)
+	buf := c.readAheadBuf.AvailableBuffer()[:inputBytes]
 	n, err := c.stream.Read(buf)
-	c.backlog.Write(buf[:n])
+	c.readAheadBuf.Write(buf[:n])
 	if n > 0 {
 		return nil
 	}
@@ -255,7 +255,7 @@ func (c *conn) flush() {
 	if len(c.out) == 0 {
 		return
 	}
-	c.downgradeRetryReplies()
+	c.changeTryAgainToRejected()
 	c.server.budget.setUsage(&c.share, c.memoryUsage())
 	c.server.budget.setWaitingForClient(&c.share, true)
 	for rest := c.writeNonblocking(c.out); len(rest) > 0 && !c.ended; {
@@ -299,14 +299,14 @@ func (c *conn) readAhead() {
 	defer func() { c.readAheadSignal <- struct{}{} }()
 	_ = c.socket.SetDeadline(time.Now().Add(clientTimeout))
 	c.readAheadSignal <- struct{}{}
-	for c.isAuthenticated() && !c.writeDone.Load() && !c.isBacklogFull() {
-		reserved := c.reserveBacklog()
+	for c.isAuthenticated() && !c.writeDone.Load() && !c.isReadAheadFull() {
+		reserved := c.reserveReadAheadMemory()
 		// When memory is short, the server closes connections whose clients keep it waiting. Exempt this connection
 		// while there is no memory to read its input, because the server may then be what blocks the client.
 		c.server.budget.setWaitingForClient(&c.share, reserved)
 		if !reserved {
 			time.Sleep(budgetPollInterval)
-		} else if c.readIntoBacklog() != nil {
+		} else if c.readAheadOnce() != nil {
 			return
 		}
 	}

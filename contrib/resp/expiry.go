@@ -24,7 +24,7 @@ var (
 	unixMillis  = expiryFormat{1, true}
 )
 
-func (s expiryFormat) originMillis(r *request) int64 {
+func (s expiryFormat) baseUnixMillis(r *request) int64 {
 	if s.absolute {
 		return 0
 	}
@@ -34,7 +34,7 @@ func (s expiryFormat) originMillis(r *request) int64 {
 // parse parses argument i as an expiry. The number must be at least minValue.
 func (s expiryFormat) parse(r *request, i int, minValue int64) (time.Time, error) {
 	n, err := parseInt(r.args[i])
-	origin := s.originMillis(r)
+	origin := s.baseUnixMillis(r)
 	if err == nil && (n < minValue || n > (math.MaxInt64-origin)/s.unit) {
 		err = errorf("invalid expire time in '%s' command", r.cmd.name)
 	}
@@ -64,7 +64,7 @@ func (s expiryFormat) ttlCommand(r *request) error {
 	case v.Expires.IsZero():
 		return r.answer(-1)
 	default:
-		return r.answer((max(v.Expires.UnixMilli()-s.originMillis(r), 0) + s.unit/2) / s.unit)
+		return r.answer((max(v.Expires.UnixMilli()-s.baseUnixMillis(r), 0) + s.unit/2) / s.unit)
 	}
 }
 

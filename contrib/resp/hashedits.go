@@ -110,7 +110,7 @@ func (p *pendingValue) setField(name string, text []byte) error {
 
 // beginHashEdits prepares the first edit of a hash. If the key is missing, it starts from an empty map.
 func (p *pendingValue) beginHashEdits() error {
-	if p.hasUnusableStamp() {
+	if p.hasTimestampNearOverflow() {
 		return errWrongType
 	}
 	if !p.exists() {

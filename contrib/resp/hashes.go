@@ -208,7 +208,7 @@ func (r *request) answerFieldValues(hash value, names []string) error {
 			return errorf("the reply would be larger than %d bytes; ask for fewer fields at a time", maxReplyBytes)
 		}
 	}
-	if err := r.reserveReply(bytes); err != nil {
+	if err := r.reserveReplyMemory(bytes); err != nil {
 		return err
 	}
 	return r.answer(values)

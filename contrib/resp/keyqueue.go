@@ -58,7 +58,7 @@ func (q *keyQueues) runInTurn(rs []*request) {
 	for _, g := range group[1:] {
 		close(g.lead)
 	}
-	if next := q.nextGroup(key, time.Since(began)); next != nil {
+	if next := q.dequeueWaitersForNextWrite(key, time.Since(began)); next != nil {
 		next[0].lead <- next
 	}
 }
@@ -78,14 +78,14 @@ func (q *keyQueues) runGroup(ctx context.Context, group []*keyWaiter) {
 	for _, g := range group {
 		for _, r := range g.requests {
 			r.ctx = ctx
-			r.recordCommands(shared, began.Sub(g.arrived))
+			r.recordCommandMetrics(shared, began.Sub(g.arrived))
 		}
 	}
 }
 
-// recordCommands adds the request to the node's metrics and reports. For EXEC, it instead adds each command of the
+// recordCommandMetrics adds the request to the node's metrics and reports. For EXEC, it instead adds each command of the
 // transaction that uses the key.
-func (r *request) recordCommands(shared bridge.SharedCall, queued time.Duration) {
+func (r *request) recordCommandMetrics(shared bridge.SharedCall, queued time.Duration) {
 	if r.cmd.name != "exec" {
 		shared.RecordCommand(r.key, r.cmd.hasFlag(flagWrites), queued, r.err)
 		return
@@ -145,12 +145,12 @@ func (q *keyQueues) enqueueIfBusy(key string, waiter *keyWaiter) bool {
 	return busy
 }
 
-// nextGroup dequeues the waiters that share the key's next write. The most urgent waiter sets the write's deadline.
+// dequeueWaitersForNextWrite dequeues the waiters that share the key's next write. The most urgent waiter sets the write's deadline.
 // Compatible waiters join it, unless that would cost them more than half of their remaining time.
 //
 // Waiters that are about to time out stay in the queue. Otherwise, after a stall, each write would start too late
 // to finish, and would use up the time of the waiters behind it.
-func (q *keyQueues) nextGroup(key string, lastWriteTime time.Duration) (group []*keyWaiter) {
+func (q *keyQueues) dequeueWaitersForNextWrite(key string, lastWriteTime time.Duration) (group []*keyWaiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	waiting := q.mu.waiting[key]
@@ -188,7 +188,7 @@ func canShareWrite(a, b *request) bool {
 // requests, it retries each half separately.
 func runCombined(rs []*request) {
 	err := rs[0].cmd.runCombined(rs)
-	rs[0].releaseValueMemory()
+	rs[0].releaseReadMemory()
 	if err == nil {
 		return
 	}

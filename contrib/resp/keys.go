@@ -40,7 +40,7 @@ func (r *request) deleteWithoutPaxos() (existed bool, err error) {
 	}
 	existed = v.exists()
 	deleted := fingerprint(v)
-	r.releaseValueMemory()
+	r.releaseReadMemory()
 	if err := r.server.db.Delete(r.ctx, r.key, r.server.opts.Write); err != nil {
 		return false, err
 	}

@@ -111,7 +111,7 @@ func (m *memberTracker) pollLoop(ctx context.Context) {
 			epoch = now
 			pause = 0
 		}
-		wait := time.Until(last.Add(max(pause, m.minBackgroundInterval(v))))
+		wait := time.Until(last.Add(max(pause, m.minBackgroundPollInterval(v))))
 		if wait <= 0 {
 			m.pollMembers(ctx)
 			last = time.Now()
@@ -132,10 +132,10 @@ func (m *memberTracker) pollLoop(ctx context.Context) {
 	}
 }
 
-// minBackgroundInterval returns the minimum time between polls that no client requested. Every member polls every
+// minBackgroundPollInterval returns the minimum time between polls that no client requested. Every member polls every
 // other member, so the interval grows with the square of the cluster size, up to a minute. It is zero if the local
 // node is not a member, is leaving, or was leaving at the last poll.
-func (m *memberTracker) minBackgroundInterval(v *bridge.View) time.Duration {
+func (m *memberTracker) minBackgroundPollInterval(v *bridge.View) time.Duration {
 	if v == nil || v.Self < 0 || v.Standing(int(v.Self)).Leaving || m.latest.Load().leaving {
 		return 0
 	}

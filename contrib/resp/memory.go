@@ -29,8 +29,8 @@ const (
 // reaches a client.
 var errNoReplyMemory = errors.New("the reply does not fit in the memory budget")
 
-// replyMemory counts the bytes that a connection's concurrent commands have reserved for their replies.
-type replyMemory struct {
+// reservedReplyMemory counts the bytes that a connection's concurrent commands have reserved for their replies.
+type reservedReplyMemory struct {
 	sync.Mutex
 	bytes int
 }
@@ -38,7 +38,7 @@ type replyMemory struct {
 // memoryUsage returns the bytes that the connection holds. Commands that run concurrently must lock c.replies to
 // call it.
 func (c *conn) memoryUsage() int {
-	return cap(c.in.buf) + cap(c.out) + c.backlog.Cap() + c.replies.bytes + c.tx.bytes
+	return cap(c.in.buf) + cap(c.out) + c.readAheadBuf.Cap() + c.replies.bytes + c.tx.bytes
 }
 
 // waitForMemory calls try until it succeeds. It returns false if the deadline passes or the server shuts down
@@ -53,8 +53,8 @@ func (c *conn) waitForMemory(until time.Time, try func() bool) bool {
 	return true
 }
 
-// reserveReply raises the reply's memory reservation to bytes, or returns errNoReplyMemory.
-func (r *request) reserveReply(bytes int) error {
+// reserveReplyMemory raises the reply's memory reservation to bytes, or returns errNoReplyMemory.
+func (r *request) reserveReplyMemory(bytes int) error {
 	if bytes <= max(r.reservedBytes, smallReplyBytes) || r.nested {
 		return nil
 	}
@@ -69,12 +69,12 @@ func (r *request) reserveReply(bytes int) error {
 	return nil
 }
 
-// reserveMultiKeyReply is like reserveReply, for a reply that grows with each key. It also enforces maxReplyBytes.
-func (r *request) reserveMultiKeyReply(bytes int) error {
+// reserveMultiKeyReplyMemory is like reserveReplyMemory, for a reply that grows with each key. It also enforces maxReplyBytes.
+func (r *request) reserveMultiKeyReplyMemory(bytes int) error {
 	if bytes > maxReplyBytes {
 		return errorf("the reply would be larger than %d bytes; ask for fewer keys at a time, or use SCAN", maxReplyBytes)
 	}
-	err := r.reserveReply(bytes)
+	err := r.reserveReplyMemory(bytes)
 	if err != nil {
 		// The command will wait for neededBytes of memory and then start over. Ask for more than it needs so far,
 		// or it might run out again at each further key.
@@ -97,36 +97,36 @@ func (r *request) releaseExcessReservation() {
 
 // dropReply discards the reply and releases all memory that the command has reserved.
 func (r *request) dropReply() {
-	r.releaseValueMemory()
+	r.releaseReadMemory()
 	r.reply = nil
 	r.parts = nil
 	r.partBytes = 0
 	r.releaseExcessReservation()
 }
 
-// valueMemoryClaim returns the command's reservation in Server.readBudget, creating it if necessary. A Claim is
+// readMemoryReservation returns the command's reservation in Server.readBudget, creating it if necessary. A Claim is
 // also a context.Context. Pass it to a read, so that the values count towards the budget.
-func (r *request) valueMemoryClaim() *bridge.Claim {
+func (r *request) readMemoryReservation() *bridge.Claim {
 	if r.claim == nil {
 		r.claim = r.server.readBudget.Claim(r.ctx)
 	}
 	return r.claim
 }
 
-// releaseValueMemory returns the memory of the values that the command has read to Server.readBudget.
-func (r *request) releaseValueMemory() {
+// releaseReadMemory returns the memory of the values that the command has read to Server.readBudget.
+func (r *request) releaseReadMemory() {
 	r.claim.Release()
 	r.claim = nil
 }
 
-// runWithinBudget runs the command. If the reply does not fit in the budget, it waits for memory and runs the
+// runWithinMemoryBudget runs the command. If the reply does not fit in the budget, it waits for memory and runs the
 // command again.
-func (r *request) runWithinBudget() error {
+func (r *request) runWithinMemoryBudget() error {
 	var until time.Time
 	for {
 		err := r.cmd.run(r)
 		if err == nil && !r.cmd.hasFlag(flagWrites) {
-			err = r.reserveReply(r.replyBytes())
+			err = r.reserveReplyMemory(r.replyBytes())
 		}
 		if err == nil {
 			r.releaseExcessReservation()
@@ -139,7 +139,7 @@ func (r *request) runWithinBudget() error {
 		if until.IsZero() {
 			until = time.Now().Add(r.server.timeout)
 		}
-		if !r.waitForMemory(until, func() bool { return r.reserveReply(r.neededBytes) == nil }) {
+		if !r.waitForMemory(until, func() bool { return r.reserveReplyMemory(r.neededBytes) == nil }) {
 			return bridge.ErrFull
 		}
 	}

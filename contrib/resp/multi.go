@@ -163,7 +163,7 @@ func runTransaction(r *request) error {
 		if r.replyBytes() > maxReplyBytes {
 			return errorf("the reply would be larger than %d bytes, so the transaction has changed nothing", maxReplyBytes)
 		}
-		if err := r.reserveReply(r.replyBytes()); err != nil {
+		if err := r.reserveReplyMemory(r.replyBytes()); err != nil {
 			return err
 		}
 	}

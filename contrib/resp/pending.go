@@ -66,20 +66,20 @@ func (p *pendingValue) expiry() time.Time {
 	return p.Expires
 }
 
-// lastUsableStamp is the highest timestamp that a counter or set may contain. Each mutation needs a higher
+// maxUsableTimestamp is the highest timestamp that a counter or set may contain. Each mutation needs a higher
 // timestamp, which must not overflow. No clock reaches this value, but a client may store bytes that decode as a
 // counter with any timestamp.
-const lastUsableStamp = math.MaxUint64 - 1<<32
+const maxUsableTimestamp = math.MaxUint64 - 1<<32
 
-func (p *pendingValue) hasUnusableStamp() bool {
-	return max(p.seen.Max().Stamp, p.state.Context().Max().Stamp) > lastUsableStamp
+func (p *pendingValue) hasTimestampNearOverflow() bool {
+	return max(p.seen.Max().Stamp, p.state.Context().Max().Stamp) > maxUsableTimestamp
 }
 
 // mutateCRDT applies m to a counter or set. The result is still a CRDT that the node can merge.
 func (p *pendingValue) mutateCRDT(m crdt.Mutation) error {
 	state := p.state
 	changes := []crdt.Mutation{m}
-	if p.hasUnusableStamp() {
+	if p.hasTimestampNearOverflow() {
 		return errWrongType
 	}
 	switch {
@@ -96,7 +96,7 @@ func (p *pendingValue) mutateCRDT(m crdt.Mutation) error {
 		}
 		return nil
 	case state.Kind() == m.Kind:
-	case !p.exists() || p.isPlaceholder():
+	case !p.exists() || p.isEmptyValueFromUpdate():
 		state = crdt.State{}
 	case state.Kind() != 0 || m.Kind != crdt.CounterKind:
 		return errWrongType
@@ -213,8 +213,8 @@ func (u *atomicUpdate) run(level kvstore.Consistency, change func(kvstore.Item) 
 	// transactions, which may run for a long time.
 	u.step.Simple = !r.cmd.hasFlag(flagScript) && r.cmd.name != "exec"
 	for outcomeUnknown := false; ; {
-		r.releaseValueMemory()
-		err := r.server.node.Step(r.valueMemoryClaim(), u.key, &u.step, change, level)
+		r.releaseReadMemory()
+		err := r.server.node.Step(r.readMemoryReservation(), u.key, &u.step, change, level)
 		switch {
 		case err == nil:
 			return nil

@@ -44,14 +44,14 @@ func (w *fetchWindow) resize(valuesRead, bytes int) {
 // dispatch adds a command to the open transaction or the pipeline queue, or runs it immediately.
 func (c *conn) dispatch(r *request) {
 	c.server.budget.setWaitingForClient(&c.share, false)
-	r.err = r.prepare()
+	r.err = r.resolveAndCheckCommand()
 	if c.tx.open && (r.err != nil || !r.cmd.hasFlag(flagUnqueued)) {
 		// MULTI has drained the pipeline queue, so replying now keeps the replies in order.
 		if r.err == nil {
 			r.err = r.queueInTransaction()
 		}
 		c.tx.aborted = c.tx.aborted || r.err != nil
-		c.finishRequests(r)
+		c.appendRepliesAndFree(r)
 		return
 	}
 	if r.err == nil && r.hasOneKey() {
@@ -66,22 +66,22 @@ func (c *conn) dispatch(r *request) {
 	}
 	c.drainQueue()
 	if r.err == nil && !c.ended {
-		c.runAlone(r)
+		c.runOutsidePipeline(r)
 	}
 	c.tx.updateAfterCommand(r)
-	c.finishRequests(r)
+	c.appendRepliesAndFree(r)
 	if c.quitting {
 		c.closeGracefully()
 	}
 }
 
-// runAlone executes a command that cannot be queued in the pipeline.
-func (c *conn) runAlone(r *request) {
+// runOutsidePipeline executes a command that cannot be queued in the pipeline.
+func (c *conn) runOutsidePipeline(r *request) {
 	if r.cmd.takesKeys() {
-		c.server.coalescer.beginCommands(c.server.node)
-		defer c.server.coalescer.endCommands()
+		c.server.coalescer.markConnBusyAndYield(c.server.node)
+		defer c.server.coalescer.markConnIdle()
 	}
-	r.execute((*request).runWithinBudget)
+	r.execute((*request).runWithinMemoryBudget)
 }
 
 // hasOneKey reports whether the command has a single known key, so that it can be queued in the pipeline.
@@ -89,11 +89,11 @@ func (r *request) hasOneKey() bool {
 	return r.cmd.hasFlag(flagOneKey) || (r.cmd.runCombined != nil && r.key != "" && (len(r.args) == 2 || r.cmd.hasFlag(flagScript)))
 }
 
-// prepare looks up the command and its key. It returns an error if the command must not run.
-func (r *request) prepare() error {
+// resolveAndCheckCommand looks up the command and its key. It returns an error if the command must not run.
+func (r *request) resolveAndCheckCommand() error {
 	err := r.findCommand()
 	if err == nil && r.tx.open && !r.cmd.hasFlag(flagUnqueued) {
-		err = r.checkNestable()
+		err = r.checkAllowedInScriptOrTx()
 	}
 	switch {
 	case !r.isAuthenticated() && (r.cmd == nil || r.cmd.class != classOpen):
@@ -137,12 +137,12 @@ func (c *conn) drainQueue() {
 	if len(queue) == 0 {
 		return
 	}
-	c.server.coalescer.beginCommands(c.server.node)
+	c.server.coalescer.markConnBusyAndYield(c.server.node)
 	switch {
 	case len(queue) == 1:
 		runInOrder(queue)
 	case queue[0].cmd.runBatch != nil && countLeadingSameCommand(queue) == len(queue):
-		if done := runBatch(queue); done {
+		if done := tryRunAsBatch(queue); done {
 			break
 		}
 		fallthrough
@@ -150,7 +150,7 @@ func (c *conn) drainQueue() {
 		lanes := groupByKey(queue)
 		inParallel(len(lanes), func(i int) { runInOrder(lanes[i]) })
 	}
-	c.server.coalescer.endCommands()
+	c.server.coalescer.markConnIdle()
 	if c.fetches > 0 {
 		bytes := 0
 		for _, r := range queue {
@@ -161,14 +161,14 @@ func (c *conn) drainQueue() {
 			c.out = slices.Grow(c.out, bytes)
 		}
 	}
-	c.finishRequests(queue...)
+	c.appendRepliesAndFree(queue...)
 	clear(queue)
 	c.queue = queue[:0]
 	c.fetches = 0
 }
 
-// finishRequests appends the requests' replies to the output and frees the requests.
-func (c *conn) finishRequests(done ...*request) {
+// appendRepliesAndFree appends the requests' replies to the output and frees the requests.
+func (c *conn) appendRepliesAndFree(done ...*request) {
 	c.server.commands.Add(int64(len(done)))
 	for _, r := range done {
 		c.appendReply(r)
@@ -182,27 +182,27 @@ func (c *conn) finishRequests(done ...*request) {
 func (c *conn) appendReply(r *request) {
 	switch {
 	case r.err == nil:
-		c.trackRetryReplies(r, "")
+		c.trackTryAgainReplies(r, "")
 		for i := range r.parts {
-			c.appendPart(r, r.parts[i])
+			c.appendReplyPart(r, r.parts[i])
 			r.parts[i] = nil
 		}
-		c.appendPart(r, r.reply)
+		c.appendReplyPart(r, r.reply)
 	case r.typeByteSent:
 		// checkClientConnected has already sent the first byte of a successful reply, so the error cannot be sent.
 		c.ended = true
 	default:
 		failure := r.clientErrorReply()
 		c.server.failures.Add(1)
-		c.trackRetryReplies(r, failure)
+		c.trackTryAgainReplies(r, failure)
 		c.out = redcon.AppendError(c.out, string(failure))
 	}
 	c.replies.bytes -= r.reservedBytes
 }
 
-// appendPart appends part of a reply to the output. A large part becomes the output buffer itself, which avoids a
+// appendReplyPart appends part of a reply to the output. A large part becomes the output buffer itself, which avoids a
 // copy.
-func (c *conn) appendPart(r *request, part []byte) {
+func (c *conn) appendReplyPart(r *request, part []byte) {
 	if r.typeByteSent {
 		part = part[1:]
 		r.typeByteSent = false
@@ -229,16 +229,16 @@ func (r *request) execute(run func(*request) error) {
 	r.endCommand(r.err != nil)
 }
 
-// runBatch executes the requests with one call to the node, under the first request's deadline. It returns false if
+// tryRunAsBatch executes the requests with one call to the node, under the first request's deadline. It returns false if
 // they cannot be batched.
-func runBatch(rs []*request) bool {
-	done := rs[0].beginCommand() == nil && runAndRecordBatch(rs)
+func tryRunAsBatch(rs []*request) bool {
+	done := rs[0].beginCommand() == nil && runBatchAndRecordMetrics(rs)
 	rs[0].endCommand(slices.ContainsFunc(rs, func(r *request) bool { return r.err != nil }))
 	return done
 }
 
-// runAndRecordBatch executes a batch, and records each of its requests in the node's metrics and reports.
-func runAndRecordBatch(rs []*request) bool {
+// runBatchAndRecordMetrics executes a batch, and records each of its requests in the node's metrics and reports.
+func runBatchAndRecordMetrics(rs []*request) bool {
 	first := rs[0]
 	shared := first.server.node.ShareCall(first.ctx)
 	first.ctx = shared
@@ -259,7 +259,7 @@ func runInOrder(sameKey []*request) {
 			runInKeyQueue(sameKey[:n])
 		} else {
 			n = 1
-			sameKey[0].execute((*request).runWithinBudget)
+			sameKey[0].execute((*request).runWithinMemoryBudget)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func TestWaitForTurnIsASlowCall(t *testing.T) {
 		w.Write(encode("INCR k"))
 		synctest.Wait()
 		time.Sleep(300 * time.Millisecond)
-		next := s.keyQueues.nextGroup("k", 0)
+		next := s.keyQueues.dequeueWaitersForNextWrite("k", 0)
 		next[0].lead <- next
 		require.Equal(t, ":1", w.reply())
 		slow, err := s.db.SlowCalls(t.Context())

@@ -65,60 +65,60 @@ func (r *request) beginCommand() error {
 // endCommand releases the memory of the values that the command read. After a timeout it makes the rest of the
 // pipeline fail immediately, so that the client does not wait for one timeout per command.
 func (r *request) endCommand(failed bool) {
-	r.releaseValueMemory()
+	r.releaseReadMemory()
 	if deadline, limited := r.ctx.Deadline(); failed && limited && !time.Now().Before(deadline) {
 		r.timedOut.Store(true)
 	}
 }
 
-// retryReplies tracks the TRYAGAIN replies in a connection's output buffer. TRYAGAIN is sent only if a retry of the
+// tryAgainReplies tracks the TRYAGAIN replies in a connection's output buffer. TRYAGAIN is sent only if a retry of the
 // command, or of its whole pipeline, cannot duplicate or reorder another command. Otherwise it is changed to
 // REJECTED.
-type retryReplies struct {
+type tryAgainReplies struct {
 	// offsets holds the position of each TRYAGAIN code in conn.out.
 	offsets []int
 	// hasWrite is set if any of the TRYAGAIN replies answers a write.
 	hasWrite bool
 }
 
-// trackRetryReplies remembers r's reply if it is a TRYAGAIN. If r instead makes it unsafe to retry earlier
+// trackTryAgainReplies remembers r's reply if it is a TRYAGAIN. If r instead makes it unsafe to retry earlier
 // commands, their TRYAGAIN replies become REJECTED. Call it before appending r's reply to the output. failure is
 // empty if r succeeded.
-func (c *conn) trackRetryReplies(r *request, failure replyError) {
+func (c *conn) trackTryAgainReplies(r *request, failure replyError) {
 	switch {
 	case r.cmd == nil || (!r.cmd.takesKeys() && failure == ""):
 	case strings.HasPrefix(string(failure), codeTryAgain):
-		c.retryReplies.offsets = append(c.retryReplies.offsets, len(c.out)+len("-"))
-		c.retryReplies.hasWrite = c.retryReplies.hasWrite || r.cmd.hasFlag(flagWrites)
-	case r.cmd.hasFlag(flagWrites) || c.retryReplies.hasWrite:
-		c.downgradeRetryReplies()
+		c.tryAgainReplies.offsets = append(c.tryAgainReplies.offsets, len(c.out)+len("-"))
+		c.tryAgainReplies.hasWrite = c.tryAgainReplies.hasWrite || r.cmd.hasFlag(flagWrites)
+	case r.cmd.hasFlag(flagWrites) || c.tryAgainReplies.hasWrite:
+		c.changeTryAgainToRejected()
 	}
 }
 
-// downgradeRetryReplies changes every TRYAGAIN reply in the output buffer to REJECTED.
-func (c *conn) downgradeRetryReplies() {
-	for _, i := range c.retryReplies.offsets {
+// changeTryAgainToRejected changes every TRYAGAIN reply in the output buffer to REJECTED.
+func (c *conn) changeTryAgainToRejected() {
+	for _, i := range c.tryAgainReplies.offsets {
 		copy(c.out[i:], codeRejected)
 	}
-	c.retryReplies = retryReplies{}
+	c.tryAgainReplies = tryAgainReplies{}
 }
 
-// finishPipeline sends the buffered replies after all complete commands in the input have run. If the connection is
-// due to close, finishPipeline ends it, provided that the client has stopped sending or closeWait has passed.
-func (c *conn) finishPipeline() {
+// flushRepliesAndMaybeClose sends the buffered replies after all complete commands in the input have run. If the connection is
+// due to close, flushRepliesAndMaybeClose ends it, provided that the client has stopped sending or closeWait has passed.
+func (c *conn) flushRepliesAndMaybeClose() {
 	c.timedOut.Store(false)
 	if c.endingSince.IsZero() && (c.server.closing.Load() || bridge.Late(c.socket)) {
 		c.endingSince = time.Now()
 	}
-	if c.endingSince.IsZero() && c.retryReplies.offsets == nil {
+	if c.endingSince.IsZero() && c.tryAgainReplies.offsets == nil {
 		c.flush()
 		return
 	}
-	follows := c.in.hasPartialCommand() || c.backlog.Len() > 0 || c.pollInput(pipelineGapWait) == nil
+	follows := c.in.hasPartialCommand() || c.readAheadBuf.Len() > 0 || c.pollInput(pipelineGapWait) == nil
 	if !follows {
 		// The pipeline has ended, so a retry after TRYAGAIN cannot repeat or reorder a later command. Stop tracking
 		// the TRYAGAIN replies, or flush would change them to REJECTED.
-		c.retryReplies = retryReplies{}
+		c.tryAgainReplies = tryAgainReplies{}
 	}
 	c.flush()
 	if !c.endingSince.IsZero() && (!follows || time.Since(c.endingSince) > closeWait) {

@@ -51,7 +51,7 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 	}()
 	// Read the key first, to reserve memory and to compute the new expiry. DB.Update takes the expiry as an option,
 	// so the loop below calls Update again if a newer value leads to a different expiry.
-	r.releaseValueMemory()
+	r.releaseReadMemory()
 	first, err := r.loadForWrite(key)
 	if err != nil {
 		return err
@@ -92,7 +92,7 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 			return err
 		case kvstore.OutcomeOf(err) == kvstore.Unknown:
 			stored = true
-			if err := r.deleteAbandonedSibling(lastRead); err != nil {
+			if err := r.cleanUpAbortedUpdate(lastRead); err != nil {
 				return err
 			}
 		}
@@ -127,10 +127,10 @@ func (r *request) undoIfOverwritten(lastRead, wrote kvstore.Item) error {
 	return r.server.db.Delete(r.ctx, wrote.Key, r.server.opts.Write, kvstore.Replaces(wrote.Version))
 }
 
-// deleteAbandonedSibling cleans up after an aborted Update that may have written. Its value can remain as a
+// cleanUpAbortedUpdate cleans up after an aborted Update that may have written. Its value can remain as a
 // sibling, which readers might see instead of the key's string. lastRead is the item last passed to Update's
 // callback.
-func (r *request) deleteAbandonedSibling(lastRead kvstore.Item) error {
+func (r *request) cleanUpAbortedUpdate(lastRead kvstore.Item) error {
 	if crdt.Encoded(valueOf(lastRead).Value) {
 		// Delete nothing from a CRDT. Its siblings are merged, and each may contain changes that the others lack.
 		return nil
@@ -169,7 +169,7 @@ func (r *request) mutateCRDT(key string, m crdt.Mutation, convert func(value) (c
 	if r.server.db.KeepsSiblings() {
 		// Mutate would treat an empty string as a missing key when KeepSiblings is on, because SET then makes
 		// causal writes. Check for an empty string here, so that the command rejects it.
-		r.releaseValueMemory()
+		r.releaseReadMemory()
 		v, err := r.loadForWrite(key)
 		if err == nil && v.Found() && len(v.Value) == 0 {
 			// Let convert produce the command's usual error for a key that holds an empty string.

@@ -87,7 +87,7 @@ func (q *scanQuery) matches(it kvstore.Item) bool {
 // forEachPage scans the node and calls visit for each page, until visit reports that it has enough or the client
 // disconnects. The pages contain only keys that the client may see. typeByte is the first byte of the reply.
 func (r *request) forEachPage(q scanQuery, typeByte byte, visit func(kvstore.Page) (enough bool, err error)) error {
-	claim := r.valueMemoryClaim()
+	claim := r.readMemoryReservation()
 	caller := r.caller.Load()
 	from := q.from.token()
 	prefix, showsAny := caller.NarrowUngrouped(literalPrefix(q.pattern))
@@ -155,7 +155,7 @@ func (r *request) scanPage(q scanQuery) (found []string, next cursor, err error)
 			found = slices.DeleteFunc(found, func(key string) bool { return cursorForKey(key) >= at })
 			return true, nil
 		}
-		return false, r.reserveMultiKeyReply(bytes)
+		return false, r.reserveMultiKeyReplyMemory(bytes)
 	})
 	return found, next, err
 }
@@ -188,7 +188,7 @@ func keysCommand(r *request) error {
 				bytes += len(it.Key) + entryBytes
 			}
 		}
-		return false, r.reserveMultiKeyReply(bytes)
+		return false, r.reserveMultiKeyReplyMemory(bytes)
 	})
 	if err != nil {
 		return err

@@ -100,14 +100,14 @@ func (r *request) runScriptCommand(args [][]byte) (any, error) {
 	asked := request{conn: r.conn, args: args, cmd: lookUpCommand(args[0])}
 	switch c := asked.cmd; {
 	case c == nil:
-		return nil, stopAsUnsupported(unknownCommandError(asked.upperArg(0)))
+		return nil, abortErrorForUnsupported(unknownCommandError(asked.upperArg(0)))
 	case c.hasFlag(flagScript) || c.name == "unwatch":
 		return script.Error("ERR This Redis command is not allowed from script"), nil
 	case c.hasFlag(flagWrites) && !r.cmd.hasFlag(flagWrites):
 		return script.Error("ERR Write commands are not allowed from read-only scripts."), nil
 	}
-	if err := asked.checkNestable(); err != nil {
-		return nil, stopAsUnsupported(err)
+	if err := asked.checkAllowedInScriptOrTx(); err != nil {
+		return nil, abortErrorForUnsupported(err)
 	}
 	inner, err := r.runNested(args)
 	if err != nil {
@@ -117,10 +117,12 @@ func (r *request) runScriptCommand(args [][]byte) (any, error) {
 	return reply, nil
 }
 
-// stopAsUnsupported returns the error for a script that calls an unsupported command. It aborts the script and
+// abortErrorForUnsupported returns the error for a script that calls an unsupported command. It aborts the script and
 // discards its writes. An ordinary Lua error would be unsafe. If the script caught it, the script would behave
 // differently than in Redis. If not, only part of the script's writes would be committed.
-func stopAsUnsupported(why error) error { return script.Stop(strings.TrimPrefix(why.Error(), "ERR ")) }
+func abortErrorForUnsupported(why error) error {
+	return script.NewAbortError(strings.TrimPrefix(why.Error(), "ERR "))
+}
 
 // cutReply decodes the first reply in b, which this server encoded. Scripts see RESP3 replies as their RESP2
 // equivalents.
@@ -203,8 +205,8 @@ func (r *request) appendScriptCollection(typeByte byte, n int, all []any) {
 	}
 }
 
-// manageScripts implements SCRIPT. It affects only this member, and cluster clients send it to every member.
-func manageScripts(r *request) error {
+// scriptCommand implements SCRIPT. It affects only this member, and cluster clients send it to every member.
+func scriptCommand(r *request) error {
 	sub := r.upperArg(1)
 	n := len(r.args)
 	if sub != "FLUSH" {

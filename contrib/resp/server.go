@@ -107,7 +107,7 @@ func serve(listener net.Listener, db *kvstore.DB, o Options) *Server {
 		timeout:    commandTimeout(db.Settings()),
 	}
 	s.node = bridge.NodeOf[kvstore.Item, kvstore.Consistency](db)
-	s.listener = s.pauses.Listener(directListener{listener})
+	s.listener = s.pauses.Listener(rawReadListener{listener})
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.interpreters = make(chan struct{}, min(runtime.GOMAXPROCS(0), maxInterpreters))
 	s.mu.conns = map[*conn]struct{}{}

@@ -167,7 +167,7 @@ func TestPipelinesAndRepliesAreBounded(t *testing.T) {
 		require.Contains(t, w.pipe("SET k "+large, "MGET"+strings.Repeat(" k", 4000))[1], "fewer keys")
 		n, err := w.Write(slices.Repeat(encode("ECHO "+large), 40))
 		require.Error(t, err)
-		require.InDelta(t, maxBacklogBytes, n, 3<<20)
+		require.InDelta(t, maxReadAheadBytes, n, 3<<20)
 
 		connect().Write(encode("GET k"))
 		start := time.Now()

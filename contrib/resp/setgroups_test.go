@@ -48,7 +48,7 @@ func runAsOneGroup(t *testing.T, s *Server, connect func() *wire, commands []str
 		synctest.Wait()
 		clients = append(clients, w)
 	}
-	group := s.keyQueues.nextGroup("k", 0)
+	group := s.keyQueues.dequeueWaitersForNextWrite("k", 0)
 	group[0].lead <- group
 	for _, w := range clients {
 		replies = append(replies, strings.Fields(w.reply())[0])

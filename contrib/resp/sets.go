@@ -111,7 +111,7 @@ func (c *setChange) tryApplyAtomically() (done bool, err error) {
 	}
 	u := &atomicUpdate{request: r, key: r.key, edit: c.applyToPending}
 	err = u.run(r.server.opts.Write, func(it kvstore.Item) ([]byte, error) {
-		change, needed := c.planWithoutDecoding(it)
+		change, needed := c.buildChangeForEncodedSet(it)
 		u.step.SetChange = change
 		u.editErr = nil
 		switch {
@@ -126,12 +126,12 @@ func (c *setChange) tryApplyAtomically() (done bool, err error) {
 	return err != bridge.ErrNoBallot, err
 }
 
-// planWithoutDecoding is the fast path of SADD and SREM. It fills in c.counts, and returns a change that the node
+// buildChangeForEncodedSet is the fast path of SADD and SREM. It fills in c.counts, and returns a change that the node
 // can apply without decoding the set. It returns nil in uncommon cases, such as when the requests might create the
 // set, empty it or fail.
-func (c *setChange) planWithoutDecoding(it kvstore.Item) (change *bridge.SetChange, needed bool) {
+func (c *setChange) buildChangeForEncodedSet(it kvstore.Item) (change *bridge.SetChange, needed bool) {
 	set, ok := encodedSetOf(it)
-	if !ok || set.Context().Max().Stamp > lastUsableStamp {
+	if !ok || set.Context().Max().Stamp > maxUsableTimestamp {
 		return nil, false
 	}
 	m, needed := c.buildMutation(set.Contains)
@@ -171,7 +171,7 @@ func (c *setChange) applyToPending(pending *pendingValue) error {
 // readAndMutate applies the change without Paxos. The set may change between the read and the mutation.
 func (c *setChange) readAndMutate() error {
 	r := c.requests[0]
-	r.releaseValueMemory()
+	r.releaseReadMemory()
 	before, err := r.loadForWrite(r.key)
 	_, typeErr := asSet(before)
 	if err == nil && c.add && !before.exists() && (!before.Expires.IsZero() || before.state.Kind() == crdt.MapKind) {
@@ -201,7 +201,7 @@ func (r *request) deleteEmptyValue(v value) error {
 
 // asSet returns v's set state, or ErrWrongType. A missing value counts as an empty set.
 func asSet(v value) (crdt.State, error) {
-	if v.exists() && v.state.Kind() != crdt.SetKind && !v.isPlaceholder() {
+	if v.exists() && v.state.Kind() != crdt.SetKind && !v.isEmptyValueFromUpdate() {
 		return crdt.State{}, kvstore.ErrWrongType
 	}
 	return v.state, nil
@@ -223,7 +223,7 @@ func smembers(r *request, set value) error { return r.answer(setReply(set.elemen
 func scard(r *request, set value) error    { return r.answer(set.elementCount()) }
 
 func sismember(r *request) error {
-	contains, err := r.loadMembership()
+	contains, err := r.loadSetForLookups()
 	if err != nil {
 		return err
 	}
@@ -231,7 +231,7 @@ func sismember(r *request) error {
 }
 
 func smismember(r *request) error {
-	contains, err := r.loadMembership()
+	contains, err := r.loadSetForLookups()
 	if err != nil {
 		return err
 	}
@@ -242,8 +242,8 @@ func smismember(r *request) error {
 	return r.answer(found)
 }
 
-// loadMembership reads a set and returns a membership test. It avoids decoding a set that has no siblings.
-func (r *request) loadMembership() (contains func(string) bool, err error) {
+// loadSetForLookups reads a set and returns a membership test. It avoids decoding a set that has no siblings.
+func (r *request) loadSetForLookups() (contains func(string) bool, err error) {
 	if r.pending != nil {
 		return membershipOf(r.pending.value)
 	}
@@ -286,7 +286,7 @@ func sunion(r *request) error {
 				bytes += len(e) + entryBytes
 			}
 		}
-		return cmp.Or(err, r.reserveMultiKeyReply(bytes))
+		return cmp.Or(err, r.reserveMultiKeyReplyMemory(bytes))
 	})
 	if err != nil {
 		return err
@@ -303,7 +303,7 @@ func intersectOrDiffCommand(intersect bool) func(*request) error {
 		for _, e := range kept {
 			bytes += len(e) + entryBytes
 		}
-		if err := r.reserveReply(bytes); err != nil {
+		if err := r.reserveReplyMemory(bytes); err != nil {
 			return err
 		}
 		// If the command repeats its first key, do not read that key again. A second read might return a different

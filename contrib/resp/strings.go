@@ -21,7 +21,7 @@ func get(r *request) error {
 func (r *request) appendStringReply(v value) error {
 	text, err := v.text()
 	if err == nil {
-		err = r.reserveReply(len(text))
+		err = r.reserveReplyMemory(len(text))
 	}
 	if err == nil {
 		r.appendBulk(text)
@@ -29,12 +29,12 @@ func (r *request) appendStringReply(v value) error {
 	return err
 }
 
-// getBatch executes several GETs with one GetMany. It does not wait for memory. If memory is short, it returns
+// tryRunGetsAsBatch executes several GETs with one GetMany. It does not wait for memory. If memory is short, it returns
 // false and the caller reads the keys one by one.
-func getBatch(rs []*request) bool {
+func tryRunGetsAsBatch(rs []*request) bool {
 	first := rs[0]
 	keys, keyIndexes := distinctKeys(rs)
-	claim := first.valueMemoryClaim()
+	claim := first.readMemoryReservation()
 	claim.Hurry(true)
 	items, err := first.server.db.GetMany(claim, keys, first.readLevel())
 	fits := !claim.Short()
@@ -116,7 +116,7 @@ func mget(r *request) error {
 			// MGET returns a null for a value of the wrong type, so only other errors fail the command.
 			return err
 		}
-		err = r.reserveMultiKeyReply(r.replyBytes() + len(text))
+		err = r.reserveMultiKeyReplyMemory(r.replyBytes() + len(text))
 		if err == nil {
 			r.appendBulk(text)
 		}
@@ -124,8 +124,8 @@ func mget(r *request) error {
 	})
 }
 
-// setArgs holds the parsed arguments of SET, SETEX or PSETEX.
-type setArgs struct {
+// setCommandArgs holds the parsed arguments of SET, SETEX or PSETEX.
+type setCommandArgs struct {
 	data    []byte
 	expires time.Time
 	// These fields record which SET options were given.
@@ -135,7 +135,7 @@ type setArgs struct {
 var commandExpiryFormats = map[string]expiryFormat{"SETEX": seconds, "PSETEX": millis}
 var optionExpiryFormats = map[string]expiryFormat{"EX": seconds, "PX": millis, "EXAT": unixSeconds, "PXAT": unixMillis}
 
-func (r *request) parseSetArgs() (a setArgs, err error) {
+func (r *request) parseSetArgs() (a setCommandArgs, err error) {
 	if r.cmd.name != "set" {
 		a.data = r.args[3]
 		a.expires, err = commandExpiryFormats[r.upperArg(0)].parse(r, 2, 1)
@@ -185,7 +185,7 @@ func set(r *request) error {
 	return cmp.Or(r.applySet(a), r.answer(statusOK))
 }
 
-func (r *request) applySet(a setArgs) error {
+func (r *request) applySet(a setCommandArgs) error {
 	if a.keepTTL || r.pending != nil {
 		done, err := r.tryUpdateAtomically(r.key, func(pending *pendingValue) error {
 			if a.keepTTL {
@@ -200,7 +200,7 @@ func (r *request) applySet(a setArgs) error {
 	}
 	var replaces []kvstore.PutOption
 	if a.keepTTL || r.server.db.KeepsSiblings() {
-		it, err := r.server.node.ReadBase(r.valueMemoryClaim(), r.key, r.server.opts.Write)
+		it, err := r.server.node.ReadBase(r.readMemoryReservation(), r.key, r.server.opts.Write)
 		if err != nil {
 			return err
 		}
@@ -210,7 +210,7 @@ func (r *request) applySet(a setArgs) error {
 		if r.server.db.KeepsSiblings() {
 			replaces = append(replaces, kvstore.Replaces(it.Version))
 		}
-		r.releaseValueMemory()
+		r.releaseReadMemory()
 	}
 	if r.hasExpired(a.expires) {
 		return r.server.db.Delete(r.ctx, r.key, r.server.opts.Write)
@@ -219,19 +219,19 @@ func (r *request) applySet(a setArgs) error {
 	return err
 }
 
-// canBatch reports whether one Apply can perform n SETs with the given total size.
-func (s *Server) canBatch(n, bytes int) bool {
+// canBatchWrites reports whether one Apply can perform n SETs with the given total size.
+func (s *Server) canBatchWrites(n, bytes int) bool {
 	return n <= kvstore.MaxBatch && bytes <= kvstore.MaxBatchBytes && !s.db.KeepsSiblings()
 }
 
-func setBatch(rs []*request) bool {
+func tryRunSetsAsBatch(rs []*request) bool {
 	var b kvstore.Batch
 	s := rs[0].server
 	bytes := 0
 	for _, r := range rs {
 		a, err := r.parseSetArgs()
 		bytes += len(r.key) + len(a.data)
-		if err != nil || a.keepTTL || r.hasExpired(a.expires) || !s.canBatch(len(rs), bytes) {
+		if err != nil || a.keepTTL || r.hasExpired(a.expires) || !s.canBatchWrites(len(rs), bytes) {
 			return false
 		}
 		b.Put(r.key, a.data, s.putOptions(a.expires)...)
@@ -264,13 +264,13 @@ func mset(r *request) error {
 		bytes += len(key) + len(data)
 	}
 	if r.pending != nil {
-		return cmp.Or(r.applySet(setArgs{data: last[r.key]}), r.answer(statusOK))
+		return cmp.Or(r.applySet(setCommandArgs{data: last[r.key]}), r.answer(statusOK))
 	}
 	r.answer(statusOK)
-	if !r.server.canBatch(len(keys), bytes) {
+	if !r.server.canBatchWrites(len(keys), bytes) {
 		return writeInParallel(len(keys), func(i int) error {
 			one := r.subrequest(keys[i])
-			one.execute(func(one *request) error { return one.applySet(setArgs{data: last[one.key]}) })
+			one.execute(func(one *request) error { return one.applySet(setCommandArgs{data: last[one.key]}) })
 			return one.err
 		})
 	}

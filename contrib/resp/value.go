@@ -58,9 +58,9 @@ func (v *value) exists() bool {
 	return v.state.Kind() != crdt.SetKind || v.elementCount() > 0
 }
 
-// isPlaceholder reports whether v is an empty value written by DB.Update, as opposed to an empty string stored by
+// isEmptyValueFromUpdate reports whether v is an empty value written by DB.Update, as opposed to an empty string stored by
 // SET. Counter and set commands treat it as a missing key.
-func (v *value) isPlaceholder() bool {
+func (v *value) isEmptyValueFromUpdate() bool {
 	seen := v.Version.Clock()
 	return len(v.Value) == 0 && !seen.Equal(bridge.PlainVersion(seen.Max()))
 }
@@ -92,7 +92,7 @@ func (v *value) text() ([]byte, error) {
 	return strconv.AppendInt(nil, n, 10), err
 }
 
-// loadValue reads a key. A missing key is not an error. The value's memory stays reserved until releaseValueMemory is
+// loadValue reads a key. A missing key is not an error. The value's memory stays reserved until releaseReadMemory is
 // called or the command ends.
 func (r *request) loadValue(key string, level kvstore.Consistency) (value, error) {
 	if r.pending != nil {
@@ -104,7 +104,7 @@ func (r *request) loadValue(key string, level kvstore.Consistency) (value, error
 
 // loadItem reads a key from the node without decoding its value. A missing key is not an error.
 func (r *request) loadItem(key string, level kvstore.Consistency) (kvstore.Item, error) {
-	it, err := r.server.db.Get(r.valueMemoryClaim(), key, level)
+	it, err := r.server.db.Get(r.readMemoryReservation(), key, level)
 	if errors.Is(err, kvstore.ErrNotFound) {
 		err = nil
 	}
@@ -117,11 +117,11 @@ func (r *request) loadForWrite(key string) (value, error) {
 	if r.pending != nil {
 		return r.pending.value, nil
 	}
-	it, err := r.server.node.ReadBase(r.valueMemoryClaim(), key, r.server.opts.Write)
+	it, err := r.server.node.ReadBase(r.readMemoryReservation(), key, r.server.opts.Write)
 	return valueOf(it), err
 }
 
-// forEachValue reads keys in batches and passes every value to the callback, which must call reserveMultiKeyReply
+// forEachValue reads keys in batches and passes every value to the callback, which must call reserveMultiKeyReplyMemory
 // for any data that it keeps. No other command of the connection may be running.
 //
 // typeByte is the first byte of the command's reply. It may be sent early, to test whether the client is still
@@ -131,7 +131,7 @@ func (r *request) forEachValue(keys []string, typeByte byte, each func(value) er
 		return nil
 	}
 	// Release memory before reserving more. Commands that wait for memory while holding some could deadlock.
-	r.releaseValueMemory()
+	r.releaseReadMemory()
 	namesOneKeyAgain := len(keys) > 1 && !slices.ContainsFunc(keys, func(key string) bool { return key != keys[0] })
 	if r.pending != nil || namesOneKeyAgain {
 		// Read a repeated key only once, so that the command sees a single version of it.

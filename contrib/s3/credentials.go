@@ -42,7 +42,7 @@ func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*cre
 			newProvider: func() aws.CredentialsProvider { return role },
 		}), nil
 	}
-	files := findSharedFiles()
+	files := findAWSConfigFiles()
 	_, notFound := files.findCredentialsProvider(configureSTS)
 	if _, unreadable := os.ReadFile(files.credentials); notFound != nil && unreadable != nil {
 		// Fail only if the credentials file is also unreadable. If it is readable, a sidecar may add credentials
@@ -81,7 +81,7 @@ var errNoSource = errors.New("there is no key or role in the profile, and an ins
 
 // findCredentialsProvider lets the AWS SDK choose among the credential sources of the profile and the container. It
 // sends no request.
-func (f sharedFiles) findCredentialsProvider(configureSTS func(*sts.Options)) (aws.CredentialsProvider, error) {
+func (f awsConfigFiles) findCredentialsProvider(configureSTS func(*sts.Options)) (aws.CredentialsProvider, error) {
 	var needsMetadata bool
 	var process credentialProcess
 	useProcess := func(o *sts.Options) { o.Credentials = process.replaceSDKProvider(o.Credentials) }

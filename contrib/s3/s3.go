@@ -53,7 +53,7 @@ func New(client *minio.Client, bucket, prefix string) *Bucket {
 func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
 	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
 		minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true})
-	return b.handleError(err)
+	return b.handleRequestError(err)
 }
 
 // Get reads up to length bytes of an object, starting at offset. An interrupted response is an error, so it cannot
@@ -66,19 +66,19 @@ func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int)
 	body, _, header, err := minio.Core{Client: b.client}.GetObject(ctx, b.name, b.prefix+name, options)
 	switch {
 	case isNoSuchKey(err):
-		return nil, b.handleError(fmt.Errorf("%s: %w", name, fs.ErrNotExist))
+		return nil, b.handleRequestError(fmt.Errorf("%s: %w", name, fs.ErrNotExist))
 	case minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable:
 		return nil, nil
 	case err != nil:
-		return nil, b.handleError(err)
+		return nil, b.handleRequestError(err)
 	}
 	defer body.Close()
 	data := bytes.NewBuffer(make([]byte, 0, length+bytes.MinRead))
 	if _, err := data.ReadFrom(io.LimitReader(body, int64(length))); err != nil {
-		return nil, b.handleError(err)
+		return nil, b.handleRequestError(err)
 	}
 	if offset > 0 && data.Len() > 0 && header.Get("Content-Range") == "" {
-		return nil, b.handleError(fmt.Errorf("the server ignores the range of a request for %s", name))
+		return nil, b.handleRequestError(fmt.Errorf("the server ignores the range of a request for %s", name))
 	}
 	return data.Bytes(), nil
 }
@@ -91,7 +91,7 @@ func (b *Bucket) List(ctx context.Context, after string) (names []string, err er
 	}
 	for object := range b.client.ListObjectsIter(ctx, b.name, options) {
 		if object.Err != nil {
-			return nil, b.handleError(object.Err)
+			return nil, b.handleRequestError(object.Err)
 		}
 		if name := strings.TrimPrefix(object.Key, b.prefix); name > after {
 			// Requiring name > after also skips the folder marker that web consoles create, whose name is empty
@@ -117,7 +117,7 @@ func (b *Bucket) verifyListingIsFromS3() error {
 	if err == nil && list.Name == "" {
 		err = errors.New("the answer is no list of this bucket; check the endpoint")
 	}
-	return b.handleError(err)
+	return b.handleRequestError(err)
 }
 
 // Delete removes an object. A missing object is not an error.
@@ -126,7 +126,7 @@ func (b *Bucket) Delete(ctx context.Context, name string) error {
 	if isNoSuchKey(err) {
 		return nil
 	}
-	return b.handleError(err)
+	return b.handleRequestError(err)
 }
 
 // isNoSuchKey reports whether err is S3's response for a missing object.
@@ -141,10 +141,10 @@ func isNonS3NotFound(err error) bool {
 	return refusal.StatusCode == http.StatusNotFound && refusal.XMLName.Local == ""
 }
 
-// handleError adds the bucket's address to a request's error. If the server reports expired credentials,
+// handleRequestError adds the bucket's address to a request's error. If the server reports expired credentials,
 // handleError also makes the next request renew them, because they may still look valid to a local clock that is
 // behind.
-func (b *Bucket) handleError(err error) error {
+func (b *Bucket) handleRequestError(err error) error {
 	if err == nil {
 		return nil
 	}

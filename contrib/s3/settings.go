@@ -14,11 +14,11 @@ import (
 	"github.com/aws/aws-sdk-go-v2/feature/ec2/imds"
 )
 
-// sharedFiles holds the paths of the AWS shared credentials and config files. Either file may be missing.
-type sharedFiles struct{ credentials, config string }
+// awsConfigFiles holds the paths of the AWS shared credentials and config files. Either file may be missing.
+type awsConfigFiles struct{ credentials, config string }
 
-func findSharedFiles() sharedFiles {
-	return sharedFiles{
+func findAWSConfigFiles() awsConfigFiles {
+	return awsConfigFiles{
 		credentials: cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), config.DefaultSharedCredentialsFilename()),
 		config:      cmp.Or(os.Getenv("AWS_CONFIG_FILE"), config.DefaultSharedConfigFilename()),
 	}
@@ -26,7 +26,7 @@ func findSharedFiles() sharedFiles {
 
 // loadConfig loads the AWS configuration from the environment and the shared files, with the EC2 metadata service
 // disabled.
-func (f sharedFiles) loadConfig(more ...func(*config.LoadOptions) error) (aws.Config, error) {
+func (f awsConfigFiles) loadConfig(more ...func(*config.LoadOptions) error) (aws.Config, error) {
 	return config.LoadDefaultConfig(context.Background(), append(more,
 		config.WithSharedCredentialsFiles([]string{f.credentials}),
 		config.WithSharedConfigFiles([]string{f.config}),
@@ -48,7 +48,7 @@ func newHTTPClient() *awshttp.BuildableClient {
 // loadSettings returns the AWS configuration without credentials. If a setting is invalid, it returns both the
 // error and the remaining settings, which may be enough to use the bucket.
 func loadSettings() (aws.Config, error) {
-	files := findSharedFiles()
+	files := findAWSConfigFiles()
 	settings, err := files.loadConfig(config.WithCredentialsProvider(aws.AnonymousCredentials{}))
 	if err == nil {
 		return settings, nil

@@ -70,8 +70,8 @@ var nodeActions = []nodeAction{
 	},
 }
 
-// check returns the reason why the action is not possible now, or "" if it is possible.
-func (m nodeAction) check(n *node, nodes []*node) refusalReason {
+// reasonToRefuse returns the reason why the action is not possible now, or "" if it is possible.
+func (m nodeAction) reasonToRefuse(n *node, nodes []*node) refusalReason {
 	if state, _ := n.state(); !slices.Contains(m.allowedStates, state) {
 		return refusalReason(fmt.Sprintf("That is not possible while %s is %s.", n.config.ID, state))
 	}

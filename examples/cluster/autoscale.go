@@ -17,9 +17,9 @@ const quietRate, busyRate = 4, 60
 // scalingTimeout limits how long the cluster may take to adapt to the load.
 const scalingTimeout = 5 * time.Minute
 
-// autoscaleScript returns the steps of the -autoscale demo. They only set the load, and the nodes scale themselves.
+// scriptForAutoscaleDemo returns the steps of the -autoscale demo. They only set the load, and the nodes scale themselves.
 // See service_autoscale.go.
-func (t *demoRun) autoscaleScript() []scriptStep {
+func (t *demoRun) scriptForAutoscaleDemo() []scriptStep {
 	few := t.settings.nodes
 	many := t.settings.nodes + extraNodes
 	return []scriptStep{

@@ -35,7 +35,7 @@ func (t *demoRun) storeKeys(ctx context.Context) (string, error) {
 			value, _ := entries[i].nextVersion()
 			b.Put(entries[i].key, value)
 		}
-		if err := t.callWithRetries(ctx, func() error { return t.kv.Apply(ctx, &b, t.globalConsistency()) }); err != nil {
+		if err := t.callWithRetries(ctx, func() error { return t.kv.Apply(ctx, &b, t.crossRegionConsistency()) }); err != nil {
 			return err
 		}
 		for i := range entries {
@@ -46,7 +46,7 @@ func (t *demoRun) storeKeys(ctx context.Context) (string, error) {
 	})
 	t.stored = t.files.entries
 	rate := int(float64(t.keys) / time.Since(began).Seconds())
-	return fmt.Sprintf("%s small keys put at %v: %s/s", formatCount(t.keys), t.globalConsistency(), formatCount(rate)), err
+	return fmt.Sprintf("%s small keys put at %v: %s/s", formatCount(t.keys), t.crossRegionConsistency(), formatCount(rate)), err
 }
 
 // verifyKeys stops the background load, and checks every key against its last acknowledged write.
@@ -62,14 +62,14 @@ func (t *demoRun) verifyKeys(ctx context.Context) (string, error) {
 		}
 		var items []kvstore.Item
 		err := t.callWithRetries(ctx, func() (err error) {
-			items, err = t.kv.GetMany(ctx, keys, t.globalConsistency())
+			items, err = t.kv.GetMany(ctx, keys, t.crossRegionConsistency())
 			return err
 		})
 		if err != nil {
 			return err
 		}
 		for i := range entries {
-			t.verifyRead(&entries[i], items[i].Value, items[i].Found(), t.globalConsistency(), true)
+			t.verifyRead(&entries[i], items[i].Value, items[i].Found(), t.crossRegionConsistency(), true)
 		}
 		return nil
 	})

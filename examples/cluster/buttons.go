@@ -58,7 +58,7 @@ func (g *interactiveDemo) routes() http.Handler {
 	mux.HandleFunc("GET /play/board", func(w http.ResponseWriter, _ *http.Request) { g.writePanelState(w, nil) })
 	mux.HandleFunc("POST /play/nodes", func(w http.ResponseWriter, _ *http.Request) { g.writePanelState(w, g.runExclusive(g.addNode)) })
 	mux.HandleFunc("POST /play/nodes/{id}/{move}", g.serveNodeAction)
-	mux.HandleFunc("POST /play/load", g.serveLoad)
+	mux.HandleFunc("POST /play/load", g.serveSetRequestRate)
 	if g.regions {
 		mux.HandleFunc("POST /play/link/cut", g.serveCutLink)
 		mux.HandleFunc("POST /play/link/mend", g.serveRestoreLink)
@@ -91,7 +91,7 @@ func (g *interactiveDemo) serveNodeAction(w http.ResponseWriter, r *http.Request
 		if i < 0 {
 			return refusalReason(fmt.Sprintf("There is no node %q.", id))
 		}
-		if why := m.check(nodes[i], nodes); why != "" {
+		if why := m.reasonToRefuse(nodes[i], nodes); why != "" {
 			return why
 		}
 		if err := m.do(g, ctx, nodes[i]); err != nil {
@@ -102,7 +102,7 @@ func (g *interactiveDemo) serveNodeAction(w http.ResponseWriter, r *http.Request
 	}))
 }
 
-func (g *interactiveDemo) serveLoad(w http.ResponseWriter, r *http.Request) {
+func (g *interactiveDemo) serveSetRequestRate(w http.ResponseWriter, r *http.Request) {
 	rate, err := strconv.Atoi(r.FormValue("rate"))
 	if err != nil || rate < minRate || rate > maxRate {
 		http.Error(w, fmt.Sprintf("rate is %q; use %d to %d requests a second", r.FormValue("rate"), minRate, maxRate),
@@ -156,7 +156,7 @@ func (g *interactiveDemo) panelState() panelState {
 			Moves:   map[string]refusalReason{},
 		}
 		for _, m := range nodeActions {
-			row.Moves[m.name] = m.check(n, nodes)
+			row.Moves[m.name] = m.reasonToRefuse(n, nodes)
 		}
 		b.Nodes = append(b.Nodes, row)
 	}

@@ -11,12 +11,12 @@ import (
 
 var errCablePulled = errors.New("the demo has cut this node off")
 
-// A virtualCable simulates a node's network cable. While it is pulled, the node keeps running, but all its traffic
+// A simulatedNetworkCable simulates a node's network cable. While it is pulled, the node keeps running, but all its traffic
 // is silently dropped, as in a network partition.
-type virtualCable struct{ pulled atomic.Bool }
+type simulatedNetworkCable struct{ pulled atomic.Bool }
 
 // transport returns a TCP transport whose connections go through the cable.
-func (c *virtualCable) transport() transport.Stream {
+func (c *simulatedNetworkCable) transport() transport.Stream {
 	return transport.Stream{
 		Listen: func(addr string) (net.Listener, error) {
 			l, err := net.Listen("tcp", addr)
@@ -35,7 +35,7 @@ func (c *virtualCable) transport() transport.Stream {
 }
 
 // wrapConn wraps a new connection so that it drops traffic while the cable is pulled.
-func (c *virtualCable) wrapConn(conn net.Conn, err error) (net.Conn, error) {
+func (c *simulatedNetworkCable) wrapConn(conn net.Conn, err error) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -44,16 +44,16 @@ func (c *virtualCable) wrapConn(conn net.Conn, err error) (net.Conn, error) {
 
 type cableListener struct {
 	net.Listener
-	cable *virtualCable
+	cable *simulatedNetworkCable
 }
 
 func (l cableListener) Accept() (net.Conn, error) { return l.cable.wrapConn(l.Listener.Accept()) }
 
-// A cableConn is a connection through a virtualCable. If it has dropped bytes, it fails once the cable is plugged
+// A cableConn is a connection through a simulatedNetworkCable. If it has dropped bytes, it fails once the cable is plugged
 // in again, so that nobody reads a stream with a gap.
 type cableConn struct {
 	net.Conn
-	cable        *virtualCable
+	cable        *simulatedNetworkCable
 	droppedBytes atomic.Bool
 }
 

@@ -37,7 +37,7 @@ func (r *statusReport) hasAllData() bool {
 //	GET /status   returns a statusReport
 //	GET /loads    returns the load of all members, measured over a second
 //	POST /cable   true pulls the node's cable, false plugs it in
-func controlRoutes(db *kvstore.DB, plug *virtualCable) http.Handler {
+func controlRoutes(db *kvstore.DB, plug *simulatedNetworkCable) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /ready", func(w http.ResponseWriter, r *http.Request) {
 		if err := db.Ready(r.Context()); err != nil {

@@ -19,7 +19,7 @@ const (
 	changeTimeout = 20 * time.Minute
 )
 
-func (t *demoRun) growScript() []scriptStep {
+func (t *demoRun) scriptForGrowDemo() []scriptStep {
 	return []scriptStep{
 		{"start", t.start},
 		{"store", t.storeKeys},

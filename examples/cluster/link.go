@@ -22,7 +22,7 @@ const (
 
 // withSimulatedWAN wraps s so that connections to the other region have added latency and can be cut.
 func withSimulatedWAN(s transport.Stream, c nodeConfig) transport.Stream {
-	link := new(virtualCable)
+	link := new(simulatedNetworkCable)
 	dial := s.Dial
 	link.pulled.Store(exists(c.CutFile))
 	go func() {

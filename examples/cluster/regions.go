@@ -50,8 +50,8 @@ func (t *demoRun) clientFor(e *trackedKey) (kvstore.KV, kvstore.Consistency) {
 	return t.regional[crc32.ChecksumIEEE([]byte(e.key))%2], kvstore.LocalQuorum
 }
 
-// globalConsistency returns a consistency level at which a read sees the acknowledged writes from every region.
-func (t *demoRun) globalConsistency() kvstore.Consistency {
+// crossRegionConsistency returns a consistency level at which a read sees the acknowledged writes from every region.
+func (t *demoRun) crossRegionConsistency() kvstore.Consistency {
 	if t.regions {
 		return kvstore.All
 	}

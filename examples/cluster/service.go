@@ -93,7 +93,7 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 	}
 	// The console has no access tokens, so it is for loopback only.
 	console := admin.Options{Keys: &admin.Credentials{}, Metrics: admin.RuntimeMetrics}
-	var plug virtualCable
+	var plug simulatedNetworkCable
 	if c.Play {
 		options.Transport = plug.transport()
 		console.ConsoleModule = panelModule

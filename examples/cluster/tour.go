@@ -103,9 +103,9 @@ type scriptStep struct {
 func (t *demoRun) script() []scriptStep {
 	switch {
 	case t.grow:
-		return t.growScript()
+		return t.scriptForGrowDemo()
 	case t.autoscale:
-		return t.autoscaleScript()
+		return t.scriptForAutoscaleDemo()
 	case t.play:
 		return []scriptStep{{"start", t.start}, {"store", t.storeKeys}, {"play", t.game.run}, {"verify", t.game.verify}}
 	}

@@ -43,7 +43,7 @@ func (o *Op) describeConditionViolation(writes []Op) string {
 		switch v := o.IfUnchanged; {
 		case o.IfAbsent || (v != nil && v.Max().IsZero()):
 			earlier := p.ackedBefore(o) || (p.Strong && o.Kind == Put && p.Version.Less(o.Version))
-			if p.Kind == Put && earlier && !p.mayBeGoneBefore(writes, o) {
+			if p.Kind == Put && earlier && !p.mayBeDeletedOrExpiredBefore(writes, o) {
 				return fmt.Sprintf("the key had a value: %v", p)
 			}
 		case v == nil:
@@ -69,8 +69,8 @@ func (o *Op) definitelyReplaces(p *Op) bool {
 	return o.Outcome == Applied && o.Strict && p.Strict && p.ackedBefore(o) && (o.Replaces == nil || o.Replaces.Contains(p.Version))
 }
 
-// mayBeGoneBefore reports whether the key may have been deleted or expired between the Put o and nextWrite.
-func (o *Op) mayBeGoneBefore(writes []Op, nextWrite *Op) bool {
+// mayBeDeletedOrExpiredBefore reports whether the key may have been deleted or expired between the Put o and nextWrite.
+func (o *Op) mayBeDeletedOrExpiredBefore(writes []Op, nextWrite *Op) bool {
 	for i := range writes {
 		w := &writes[i]
 		if w != nextWrite && !nextWrite.ackedBefore(w) && !w.ackedBefore(o) && (w.Kind == Delete || w.MayBeExpired(nextWrite.End)) {

@@ -79,17 +79,17 @@ func (e *observedVersions) maxDot() vclock.Dot {
 // findVersionRegressions checks that versions never go backwards among the calls in ops for which isChecked returns true.
 // allOps must contain every call on the key.
 func findVersionRegressions(rule string, allOps, ops []Op, isChecked func(*Op) bool) []Violation {
-	type event struct {
+	type opStartOrEnd struct {
 		i   int
 		end bool
 	}
-	var events []event
+	var events []opStartOrEnd
 	for i := range ops {
 		if ops[i].Outcome == Applied && isChecked(&ops[i]) {
-			events = append(events, event{i, false}, event{i, true})
+			events = append(events, opStartOrEnd{i, false}, opStartOrEnd{i, true})
 		}
 	}
-	slices.SortStableFunc(events, func(a, b event) int {
+	slices.SortStableFunc(events, func(a, b opStartOrEnd) int {
 		ta := ops[a.i].Start
 		tb := ops[b.i].Start
 		if a.end {

@@ -133,9 +133,9 @@ func checkSet(changes []CRDTChange, s crdt.State) (violation string) {
 		adds := func(c *CRDTChange) bool { return slices.Contains(c.Mutation.Add, e) }
 		drops := func(c *CRDTChange) bool { return !adds(c) && slices.Contains(c.Mutation.Drop, e) }
 		switch {
-		case !s.Contains(e) && hasDefiniteLastChange(changes, adds, drops):
+		case !s.Contains(e) && definitelyHappenedLast(changes, adds, drops):
 			return fmt.Sprintf("element %q was added, and nobody removed it later", e)
-		case s.Contains(e) && hasDefiniteLastChange(changes, drops, adds):
+		case s.Contains(e) && definitelyHappenedLast(changes, drops, adds):
 			return fmt.Sprintf("element %q was removed, and nobody added it later", e)
 		case s.Contains(e) && !slices.ContainsFunc(changes, func(c CRDTChange) bool { return c.Outcome != NotApplied && adds(&c) }):
 			return fmt.Sprintf("element %q was never added", e)
@@ -144,10 +144,10 @@ func checkSet(changes []CRDTChange, s crdt.State) (violation string) {
 	return ""
 }
 
-// hasDefiniteLastChange reports whether a change of one kind certainly came after all changes of another kind, such
+// definitelyHappenedLast reports whether a change of one kind certainly came after all changes of another kind, such
 // as an element's addition after all its removals. isCandidate selects the first kind, and isCompeting the second.
 // The later change must have been acknowledged. Changes that were not applied are ignored.
-func hasDefiniteLastChange(changes []CRDTChange, isCandidate, isCompeting func(*CRDTChange) bool) bool {
+func definitelyHappenedLast(changes []CRDTChange, isCandidate, isCompeting func(*CRDTChange) bool) bool {
 	began := time.Duration(-1)
 	ended := time.Duration(-1)
 	for i := range changes {
@@ -174,7 +174,7 @@ func checkRegister(changes []CRDTChange, s crdt.State) (violation string) {
 	}
 	for i := range changes {
 		c := &changes[i]
-		if hasDefiniteLastChange(changes, func(x *CRDTChange) bool { return x == c }, func(x *CRDTChange) bool { return x != c }) &&
+		if definitelyHappenedLast(changes, func(x *CRDTChange) bool { return x == c }, func(x *CRDTChange) bool { return x != c }) &&
 			!slices.ContainsFunc(s.Values(), func(v []byte) bool { return bytes.Equal(v, c.Mutation.Value) }) {
 			return fmt.Sprintf("%s was put last, and is not there", abbreviateValue(c.Mutation.Value))
 		}

@@ -61,7 +61,7 @@ func (c *Cluster) SendWithReplyBuffer(
 }
 
 // ParseAnswer converts the result of a transport call to an Answer, appending the reply's body to buf. It also
-// passes the reply's header to ObserveReply.
+// passes the reply's header to ObserveClockAndEpoch.
 func (c *Cluster) ParseAnswer(buf []byte, from *Node, body []byte, err error) Answer {
 	if err != nil {
 		return Answer{Err: errs.FromRPCError(err), Unsure: errs.PeerMayHaveExecuted(err)}
@@ -71,7 +71,7 @@ func (c *Cluster) ParseAnswer(buf []byte, from *Node, body []byte, err error) An
 	if err != nil {
 		return Answer{Err: err, Unsure: true}
 	}
-	c.ObserveReply(&p, from)
+	c.ObserveClockAndEpoch(&p, from)
 	return Answer{append(buf, body...), p.Epoch, errs.FromStatus(p.Status), p.Status == replica.Uncertain, 0}
 }
 
@@ -213,9 +213,9 @@ func DecodeAnswer[T any](a Answer, decode func([]byte) (T, error)) (reply T, err
 	return decode(a.Body)
 }
 
-// ObserveReply advances the local clock to a reply's timestamp, and fetches the sender's membership epoch if it is
-// newer. Send does this automatically. Code that bypasses Send to avoid allocations must call ObserveReply itself.
-func (c *Cluster) ObserveReply(p *replica.Reply, from *Node) {
+// ObserveClockAndEpoch advances the local clock to a reply's timestamp, and fetches the sender's membership epoch if it is
+// newer. Send does this automatically. Code that bypasses Send to avoid allocations must call ObserveClockAndEpoch itself.
+func (c *Cluster) ObserveClockAndEpoch(p *replica.Reply, from *Node) {
 	// Ignore the error. It only means that the timestamp is too far ahead, and the reply is still usable.
 	_ = c.store.Clock.Observe(p.Stamp)
 	if p.Epoch > c.View().Number {

@@ -106,7 +106,7 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 	first := m.firstEpoch
 	m.firstEpoch = nil
 	first.Origin = origin
-	return m.applyTopologyEffects(m.agent.Found(m.topologyAgentTime(now), first))
+	return m.applyTopologyEffects(m.agent.Found(m.timeScaledForSlowDisk(now), first))
 }
 
 const (
@@ -164,7 +164,7 @@ func (m *membership) mayHaveUnknownMembers(v *View) (may bool) {
 	if !m.cluster.started.Load() {
 		return true
 	}
-	for _, addr := range m.contactAddrs() {
+	for _, addr := range m.seedAndMemberAddrs() {
 		p := m.cluster.mux.Peer(addr)
 		id := p.Remote()
 		if id.Node == "" && p.Err() == nil {
@@ -291,9 +291,9 @@ func (m *membership) publishNewEpoch() {
 	m.publishView()
 }
 
-// checkInitialDataSource returns an error if this node has to bootstrap a cluster but choosing the initial data has failed
+// permanentRestoreError returns an error if this node has to bootstrap a cluster but choosing the initial data has failed
 // permanently.
-func (m *membership) checkInitialDataSource() error {
+func (m *membership) permanentRestoreError() error {
 	if m.cluster.View() != nil || (m.firstEpoch == nil && m.bootstrapSettings().Expect == 0) || len(m.discovery.clusters) > 0 {
 		return nil
 	}

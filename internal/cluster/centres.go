@@ -77,7 +77,7 @@ func (m *membership) updateDataCentreConfinement() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromBackup &&
 			m.cluster.clocks.hasDataCentreQuorum(v) &&
-			m.cluster.clocks.uncheckedGCHorizonReports() == nil // last, as a new reply may show that the directory is stale
+			m.cluster.clocks.repliesAwaitingStaleDirCheck() == nil // last, as a new reply may show that the directory is stale
 	}
 	switch {
 	case confined != m.cluster.IsConfinedToOwnDataCentre():

@@ -122,7 +122,7 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	}
 	switch {
 	case len(request) == 1 && request[0] == probeRequest:
-		return encodeUint64s(wall, reached, uint64(c.cluster.store.Throttle.WriteDelay()))
+		return encodeUint64s(wall, reached, uint64(c.cluster.store.Throttle.RecentWALLatency()))
 	case len(request) < 32:
 		return encodeUint64s(wall, reached)
 	}

@@ -52,10 +52,10 @@ func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.E
 	return nil
 }
 
-// topologyAgentTime returns the clock reading for the membership consensus protocol. The clock runs slower on a
+// timeScaledForSlowDisk returns the clock reading for the membership consensus protocol. The clock runs slower on a
 // slow disk, which stretches the protocol's timeouts. Otherwise proposals, which need at least four disk syncs,
 // would keep timing out or preempting each other.
-func (m *membership) topologyAgentTime(now time.Time) time.Time {
+func (m *membership) timeScaledForSlowDisk(now time.Time) time.Time {
 	return m.agentClock.Advance(now, &m.cluster.store.Keys.SyncTime)
 }
 
@@ -328,14 +328,14 @@ const expiredValueRetention = 10 * time.Second
 // contents leaves empty records behind, which older releases never purge.
 const maxTombstoneGCLag = time.Minute
 
-// A monotonicTime estimates the current time without following wall clock jumps. It advances with the monotonic
+// A monotonicTimeEstimator estimates the current time without following wall clock jumps. It advances with the monotonic
 // clock, and never falls behind the tombstone GC horizon, a time that every owner's clock has passed.
 //
 // On a new node it starts at the wall time on which a majority agrees. After a restart it starts at the GC horizon,
 // because wall clocks may be wrong after a reboot.
-type monotonicTime struct{ clock.MajorityTime }
+type monotonicTimeEstimator struct{ clock.MajorityTime }
 
-func (e *monotonicTime) now(agreed *clock.MajorityTime, horizon time.Time, firstStart bool) time.Time {
+func (e *monotonicTimeEstimator) now(agreed *clock.MajorityTime, horizon time.Time, firstStart bool) time.Time {
 	switch {
 	case e.At.IsZero() && firstStart:
 		e.MajorityTime = *agreed

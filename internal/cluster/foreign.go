@@ -181,8 +181,8 @@ const (
 	maxInquiries = 64
 )
 
-// A foreignEpochRequest tracks a request for another cluster's current epoch, which includes its member list.
-type foreignEpochRequest struct {
+// A memberListRequest tracks a request for another cluster's current epoch, which includes its member list.
+type memberListRequest struct {
 	pending bool
 	// until is when a pending request times out. After the request has ended, it is when the same node may be asked
 	// again.
@@ -193,44 +193,44 @@ type foreignEpochRequest struct {
 	newestEpoch uint64
 }
 
-// foreignEpochRequests tracks the requests for other clusters' epochs, by peer address. Only the membership loop modifies
+// memberListRequests tracks the requests for other clusters' epochs, by peer address. Only the membership loop modifies
 // it.
-type foreignEpochRequests struct {
+type memberListRequests struct {
 	sync.Mutex
-	byAddr map[string]foreignEpochRequest
+	byAddr map[string]memberListRequest
 }
 
-// state reports whether a request for the epoch of the node at addr is pending, and whether a new request may be
+// statusForAddr reports whether a request for the epoch of the node at addr is pending, and whether a new request may be
 // sent.
-func (q *foreignEpochRequests) state(addr string) (pending, mayAsk bool) {
+func (q *memberListRequests) statusForAddr(addr string) (pending, mayAsk bool) {
 	q.Lock()
 	defer q.Unlock()
 	in, known := q.byAddr[addr]
 	return in.pending, !known && len(q.byAddr) < maxInquiries
 }
 
-func (q *foreignEpochRequests) set(addr string, in foreignEpochRequest) {
+func (q *memberListRequests) set(addr string, in memberListRequest) {
 	q.Lock()
 	defer q.Unlock()
 	q.byAddr[addr] = in
 }
 
-func (q *foreignEpochRequests) forget(addr string) {
+func (q *memberListRequests) forget(addr string) {
 	q.Lock()
 	defer q.Unlock()
 	delete(q.byAddr, addr)
 }
 
-func (q *foreignEpochRequests) reset() {
+func (q *memberListRequests) reset() {
 	q.Lock()
 	defer q.Unlock()
-	q.byAddr = map[string]foreignEpochRequest{}
+	q.byAddr = map[string]memberListRequest{}
 }
 
 // anyPending reports whether any request for another cluster's epoch is pending. It takes no lock, so only the
 // membership loop may call it.
-func (q *foreignEpochRequests) anyPending() bool {
-	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in foreignEpochRequest) bool { return in.pending })
+func (q *memberListRequests) anyPending() bool {
+	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in memberListRequest) bool { return in.pending })
 }
 
 // isNewSingleNodeCluster reports whether this node created a cluster that no other node has joined yet. It may have
@@ -254,7 +254,7 @@ func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	if !v.isNewSingleNodeCluster() || m.fatal.Load() != nil {
 		return false
 	}
-	open, free := m.inquiries.state(other.Addr)
+	open, free := m.inquiries.statusForAddr(other.Addr)
 	return open || (free && other.Addr != "" && v.isOtherCluster(&other))
 }
 
@@ -277,16 +277,16 @@ func (m *membership) queueInboundConn(c transport.Conn) {
 	}
 }
 
-// requestDialerEpochIfNeeded runs in the membership loop after a member of some cluster has dialed this node. It
+// maybeAskPeerForMemberList runs in the membership loop after a member of some cluster has dialed this node. It
 // asks that member for its membership epoch in two cases:
 //   - This node may have belonged to the member's cluster before losing its disk.
 //   - The member is in this node's cluster, but is missing from the local member list.
-func (m *membership) requestDialerEpochIfNeeded(now time.Time, id *transport.Identity) {
+func (m *membership) maybeAskPeerForMemberList(now time.Time, id *transport.Identity) {
 	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {
 	case v == nil && len(m.discovery.clusters) == 0 && m.seeds.formerEpoch.Load() == nil, v.isNewSingleNodeCluster() && v.isOtherCluster(id):
-		m.requestForeignEpoch(now, id.Addr)
-		m.retryForeignEpochRequests(now)
+		m.requestOtherClusterMembers(now, id.Addr)
+		m.retryMemberListRequests(now)
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
 		// The dialing node belongs to this cluster but is missing from the local member list, so the list must be
 		// out of date. Ask that node for a newer epoch.
@@ -295,8 +295,8 @@ func (m *membership) requestDialerEpochIfNeeded(now time.Time, id *transport.Ide
 	m.disconnectOtherClusters()
 }
 
-func (m *membership) requestForeignEpoch(now time.Time, addr string) {
-	if _, free := m.inquiries.state(addr); !free || addr == m.cluster.mux.Addr() {
+func (m *membership) requestOtherClusterMembers(now time.Time, addr string) {
+	if _, free := m.inquiries.statusForAddr(addr); !free || addr == m.cluster.mux.Addr() {
 		return
 	}
 	if m.cluster.View() != nil {
@@ -304,12 +304,12 @@ func (m *membership) requestForeignEpoch(now time.Time, addr string) {
 		// node's cluster ID, so close the peer to have it redialed without backoff.
 		m.cluster.mux.Peer(addr).Close()
 	}
-	m.inquiries.set(addr, foreignEpochRequest{pending: true, until: now.Add(inquiryTimeout)})
+	m.inquiries.set(addr, memberListRequest{pending: true, until: now.Add(inquiryTimeout)})
 }
 
-func (m *membership) endForeignEpochRequest(now time.Time, addr string) {
+func (m *membership) endMemberListRequest(now time.Time, addr string) {
 	wasIncognito := m.isHidingClusterIDFrom(addr)
-	m.inquiries.set(addr, foreignEpochRequest{until: now.Add(inquiryCooldown)})
+	m.inquiries.set(addr, memberListRequest{until: now.Add(inquiryCooldown)})
 	if wasIncognito {
 		m.cluster.mux.Peer(addr).Close()
 	}
@@ -326,24 +326,24 @@ func (m *membership) disconnectOtherClusters() {
 	})
 }
 
-// retryForeignEpochRequests resends and expires this node's requests for other clusters' member lists. The lists
+// retryMemberListRequests resends and expires this node's requests for other clusters' member lists. The lists
 // show whether the node belonged to one of those clusters before it lost its disk.
 //
 // Normally a request starts when a member of the other cluster dials this node. But the old members may not know
 // this node's current address. A node that has just created a cluster therefore also asks each seed that belongs to
 // another cluster.
-func (m *membership) retryForeignEpochRequests(now time.Time) {
+func (m *membership) retryMemberListRequests(now time.Time) {
 	if m.cluster.View().isNewSingleNodeCluster() {
 		for _, addr := range m.seeds.addrs() {
 			if errors.Is(m.cluster.mux.Peer(addr).Err(), transport.ErrWrongCluster) {
-				m.requestForeignEpoch(now, addr)
+				m.requestOtherClusterMembers(now, addr)
 			}
 		}
 	}
 	for _, addr := range slices.Sorted(maps.Keys(m.inquiries.byAddr)) {
 		switch in := m.inquiries.byAddr[addr]; {
 		case now.After(in.until) && in.pending:
-			m.endForeignEpochRequest(now, addr)
+			m.endMemberListRequest(now, addr)
 		case now.After(in.until):
 			m.inquiries.forget(addr)
 		case in.pending && !now.Before(in.resendAt):
@@ -357,9 +357,9 @@ func (m *membership) retryForeignEpochRequests(now time.Time) {
 	}
 }
 
-// consumeForeignEpochReply processes msg if it answers this node's request for another cluster's epoch. If consumed is
+// consumeMemberListReply processes msg if it answers this node's request for another cluster's epoch. If consumed is
 // true, the message must not be passed to the topology agent. An error takes the node out of service.
-func (m *membership) consumeForeignEpochReply(now time.Time, msg []byte) (consumed bool, err error) {
+func (m *membership) consumeMemberListReply(now time.Time, msg []byte) (consumed bool, err error) {
 	if !m.inquiries.anyPending() {
 		return false, nil
 	}
@@ -373,14 +373,14 @@ func (m *membership) consumeForeignEpochReply(now time.Time, msg []byte) (consum
 		in.newestEpoch = e.Number
 		in.resendAt = now
 		m.inquiries.set(from, in)
-		m.retryForeignEpochRequests(now)
+		m.retryMemberListRequests(now)
 		return true, nil
 	case !newest:
 		// This is the reply to this node's join request, not to its request for the member list. The topology agent
 		// handles it.
 		return false, nil
 	}
-	m.endForeignEpochRequest(now, from)
+	m.endMemberListRequest(now, from)
 	switch v := m.cluster.View(); {
 	case v == nil && m.isListedByNameAndAddr(e):
 		m.firstEpoch = nil
@@ -479,24 +479,24 @@ func (m *membership) checkNotMemberOfOtherCluster() error {
 // this node. Both sides keep serving, because neither knows which is the right one. No call fails, so without this
 // report the operator would not notice that there are two separate stores.
 
-// A peerConflict is the reason why this node cannot work with the node at some address.
-type peerConflict int
+// A peerIdentityConflict is the reason why this node cannot work with the node at some address.
+type peerIdentityConflict int
 
 const (
-	foreignSeed   peerConflict = iota + 1 // a seed belongs to another cluster
-	foreignMember                         // the node at a member's address belongs to another cluster
-	duplicateSeed                         // a seed runs on a copy of this node's directory
+	foreignSeed   peerIdentityConflict = iota + 1 // a seed belongs to another cluster
+	foreignMember                                 // the node at a member's address belongs to another cluster
+	duplicateSeed                                 // a seed runs on a copy of this node's directory
 )
 
-var peerConflictNames = map[peerConflict]string{
+var peerConflictNames = map[peerIdentityConflict]string{
 	foreignSeed:   "another cluster at a seed",
 	foreignMember: "another cluster at a member's address",
 	duplicateSeed: "a copy of this node at a seed",
 }
 
-// peerConflictAdvice holds the advice to the operator for each conflict. In "{a|b}", a is shown to users of the Go
+// identityConflictAdvice holds the advice to the operator for each conflict. In "{a|b}", a is shown to users of the Go
 // API and b to users of kvctl.
-var peerConflictAdvice = map[peerConflict]string{
+var identityConflictAdvice = map[peerIdentityConflict]string{
 	foreignSeed: "a seed belongs to another cluster than this directory does: correct {Options.Seeds|--seeds}. " +
 		"To leave this cluster and join that one, start with an empty directory",
 	foreignMember: "at a member's address answers a node of another cluster. " +
@@ -507,9 +507,9 @@ var peerConflictAdvice = map[peerConflict]string{
 		"Keep one, and start the other with an empty directory and a {NodeID|--node-id} of its own",
 }
 
-// An observedPeerConflict records the last handshake that revealed a peerConflict.
-type observedPeerConflict struct {
-	kind peerConflict
+// An observedIdentityConflict records the last handshake that revealed a peerIdentityConflict.
+type observedIdentityConflict struct {
+	kind peerIdentityConflict
 	at   time.Time
 }
 
@@ -524,19 +524,19 @@ const (
 	conflictExpiresAfter = 30 * time.Second
 )
 
-// recordPeerConflicts records which addresses of seeds and members lead to another cluster or to a copy of this
+// recordPeerIdentityConflicts records which addresses of seeds and members lead to another cluster or to a copy of this
 // node.
-func (m *membership) recordPeerConflicts(v *View, now time.Time) {
-	var before map[string]observedPeerConflict
+func (m *membership) recordPeerIdentityConflicts(v *View, now time.Time) {
+	var before map[string]observedIdentityConflict
 	if p := m.reported.conflicts.Load(); p != nil {
 		before = *p
 	}
-	found := map[string]observedPeerConflict{}
-	check := func(addr string, ifForeign peerConflict) {
+	found := map[string]observedIdentityConflict{}
+	check := func(addr string, ifForeign peerIdentityConflict) {
 		if found[addr].kind != 0 {
 			return
 		}
-		s := m.detectPeerConflict(v, addr, ifForeign, before[addr], now)
+		s := m.detectPeerIdentityConflict(v, addr, ifForeign, before[addr], now)
 		if s.kind == 0 {
 			return
 		}
@@ -553,20 +553,20 @@ func (m *membership) recordPeerConflicts(v *View, now time.Time) {
 	m.reported.conflicts.Store(&found)
 }
 
-// detectPeerConflict checks whether the last handshake with addr revealed a node of another cluster, or a copy of
+// detectPeerIdentityConflict checks whether the last handshake with addr revealed a node of another cluster, or a copy of
 // this node. It returns the zero value if there is no such conflict.
-func (m *membership) detectPeerConflict(
-	v *View, addr string, ifForeign peerConflict, before observedPeerConflict, now time.Time,
-) observedPeerConflict {
+func (m *membership) detectPeerIdentityConflict(
+	v *View, addr string, ifForeign peerIdentityConflict, before observedIdentityConflict, now time.Time,
+) observedIdentityConflict {
 	p := m.cluster.mux.Peer(addr)
 	id := p.Remote()
 	switch {
 	case errors.Is(p.Err(), transport.ErrWrongCluster), v.isOtherCluster(&id):
-		return observedPeerConflict{ifForeign, now}
+		return observedIdentityConflict{ifForeign, now}
 	case id.Cluster == v.Cluster && id.Node == m.cluster.store.Self.ID && id.Boot != m.cluster.store.Self.Actor:
-		return observedPeerConflict{duplicateSeed, now}
+		return observedIdentityConflict{duplicateSeed, now}
 	case id.Cluster == v.Cluster, now.Sub(before.at) > conflictExpiresAfter:
-		return observedPeerConflict{}
+		return observedIdentityConflict{}
 	case id.Node == "" && now.Sub(before.at) > conflictRecheckAfter:
 		p.Dial()
 	}
@@ -605,13 +605,13 @@ func (c *Cluster) SetupProblems() (faults []condition.Condition) {
 	if found == nil {
 		return faults
 	}
-	addrs := map[peerConflict][]string{}
+	addrs := map[peerIdentityConflict][]string{}
 	for _, addr := range slices.Sorted(maps.Keys(*found)) {
 		kind := (*found)[addr].kind
 		addrs[kind] = append(addrs[kind], addr)
 	}
 	for _, kind := range slices.Sorted(maps.Keys(addrs)) {
-		advice := wording.Errorf("%s: "+peerConflictAdvice[kind], strings.Join(addrs[kind], ", "))
+		advice := wording.Errorf("%s: "+identityConflictAdvice[kind], strings.Join(addrs[kind], ", "))
 		faults = append(faults, condition.NewWarning("wrong-peer", "found "+peerConflictNames[kind],
 			"there is no longer "+peerConflictNames[kind], advice).WithLevel(slog.LevelError))
 	}

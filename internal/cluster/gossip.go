@@ -49,9 +49,9 @@ const (
 // TTLs have expired, and it can delete sets and maps that have become empty.
 const flagExpiryWatermarks = 1
 
-// lacksWatermarkSupport reports whether b comes from an older release that does not exchange expiry watermarks. A
+// lacksExpiryWatermarkSupport reports whether b comes from an older release that does not exchange expiry watermarks. A
 // watermark tells peers up to what time TTLs have expired.
-func (b gossipMeta) lacksWatermarkSupport() bool {
+func (b gossipMeta) lacksExpiryWatermarkSupport() bool {
 	return len(b) > 0 && (len(b) <= metaLen || b[metaLen]&flagExpiryWatermarks == 0)
 }
 
@@ -105,13 +105,13 @@ func (m *membership) isGossiping() bool {
 func (m *membership) tickGossip(now time.Time) {
 	before := m.diskFlags
 	m.diskFlags = m.currentDiskFlags()
-	speedChanged := m.slowWAL.addSample(m.cluster.store.Throttle.WriteDelay())
+	speedChanged := m.slowWAL.addSample(m.cluster.store.Throttle.RecentWALLatency())
 	if speedChanged || m.diskFlags != before {
 		m.publishView()
 	}
 	m.publishGossipMeta()
 	if m.seeds.changed.Swap(false) {
-		m.gossip.SetSeeds(m.contactAddrs())
+		m.gossip.SetSeeds(m.seedAndMemberAddrs())
 	}
 	m.sendGossip(m.gossip.Tick(now))
 	m.snapshotGossip()

@@ -167,7 +167,7 @@ func (c *Cluster) IsHung(ctx context.Context, n *Node) bool {
 	case !defences.Probe:
 		return false
 	case n.Local():
-		return c.store.Throttle.WriteDelay() > HangsAfter
+		return c.store.Throttle.RecentWALLatency() > HangsAfter
 	}
 	h := n.Health
 	p, wait := h.startProbe(n.Peer)

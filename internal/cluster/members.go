@@ -85,7 +85,7 @@ type membership struct {
 	slowWAL            slowWALDetector
 	diskFlags          byte
 	reported           detectedSetupProblems
-	elapsed            monotonicTime
+	elapsed            monotonicTimeEstimator
 
 	// epochsToSave holds the epochs to write to the node's identity file next. savingIdentity serializes those
 	// writes.
@@ -95,7 +95,7 @@ type membership struct {
 	// The following fields may be read by any goroutine.
 	reach          reachabilityReports
 	rejected       rejectedConnLog
-	inquiries      foreignEpochRequests
+	inquiries      memberListRequests
 	gossipSnapshot atomic.Pointer[[]gossip.Member]
 	fatal          atomic.Pointer[error] // why the node will never be ready
 	denied         atomic.Pointer[error] // why the cluster has not admitted the node yet
@@ -152,7 +152,7 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 			Seed: m.cluster.randomSeed(), Meta: m.localGossipMeta()})
 	}
 	if len(chain) == 0 {
-		m.agent.Join(m.topologyAgentTime(run.Now()))
+		m.agent.Join(m.timeScaledForSlowDisk(run.Now()))
 		return nil
 	}
 	m.startWaitForUnknownMembers(chain[len(chain)-1])
@@ -232,20 +232,20 @@ func (m *membership) dispatchEvent(in membershipEvent) error {
 			m.sendGossip(m.gossip.Step(now, in.body))
 		}
 	case in.dialedBy != nil:
-		m.requestDialerEpochIfNeeded(now, in.dialedBy)
+		m.maybeAskPeerForMemberList(now, in.dialedBy)
 	case len(m.pending) > 0:
 		// Drop the event, because earlier changes to the membership state are still waiting to be written to disk.
 		// The membership protocol retransmits lost messages.
 	case in.call != nil:
-		return m.applyTopologyEffects(in.call(m.topologyAgentTime(now)))
+		return m.applyTopologyEffects(in.call(m.timeScaledForSlowDisk(now)))
 	case in.op == replica.OpTopology:
-		if taken, err := m.consumeForeignEpochReply(now, in.body); taken || !m.acceptsTopologyMessage(in.body) {
+		if taken, err := m.consumeMemberListReply(now, in.body); taken || !m.acceptsTopologyMessage(in.body) {
 			return err
 		}
-		return m.applyTopologyEffects(m.agent.Step(m.topologyAgentTime(now), in.body))
+		return m.applyTopologyEffects(m.agent.Step(m.timeScaledForSlowDisk(now), in.body))
 	default:
 		m.lastUse[in.addr] = now
-		return m.applyTopologyEffects(m.agent.Heard(m.topologyAgentTime(now), in.addr, in.epoch))
+		return m.applyTopologyEffects(m.agent.Heard(m.timeScaledForSlowDisk(now), in.addr, in.epoch))
 	}
 	return nil
 }
@@ -256,7 +256,7 @@ func (m *membership) tick() error {
 	m.detectSetupProblems(now)
 	m.sendReachabilityQueries(now)
 	m.discoverSeedClusters(now)
-	m.retryForeignEpochRequests(now)
+	m.retryMemberListRequests(now)
 	if m.isGossiping() && !now.Before(m.gossip.Next()) {
 		m.tickGossip(now)
 		m.cluster.clocks.pollClocks()
@@ -280,11 +280,11 @@ func (m *membership) tick() error {
 	if err := m.bootstrapCluster(now); err != nil {
 		return err
 	}
-	if err := m.applyTopologyEffects(m.agent.Tick(m.topologyAgentTime(now))); err != nil {
+	if err := m.applyTopologyEffects(m.agent.Tick(m.timeScaledForSlowDisk(now))); err != nil {
 		return err
 	}
 	m.recordWhyNotMember()
-	if err := m.checkInitialDataSource(); err != nil {
+	if err := m.permanentRestoreError(); err != nil {
 		return err
 	}
 	// Do not save an upper bound on timestamps until the clock has been checked against other members
@@ -336,9 +336,9 @@ func (m *membership) closeIdleConns(now time.Time) {
 	}
 }
 
-// contactAddrs returns the addresses at which other nodes may be found: the seeds, and each member's original and
+// seedAndMemberAddrs returns the addresses at which other nodes may be found: the seeds, and each member's original and
 // last known address.
-func (m *membership) contactAddrs() []string {
+func (m *membership) seedAndMemberAddrs() []string {
 	addrs := m.seeds.addrs()
 	if place := m.cluster.store.Place(); place != nil {
 		for _, member := range place.Members {

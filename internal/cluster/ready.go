@@ -137,7 +137,7 @@ func (m *membership) updateReadiness() {
 		return
 	}
 	majority := replica.Majority(v.Voters())
-	if m.cluster.clocks.countRespondingVoters() < majority || m.cluster.clocks.uncheckedGCHorizonReports() != nil || !m.isCurrentMember() {
+	if m.cluster.clocks.countRespondingVoters() < majority || m.cluster.clocks.repliesAwaitingStaleDirCheck() != nil || !m.isCurrentMember() {
 		// This node has not yet verified its data and membership with a majority of the voters.
 		//
 		// The order of the conditions matters: count the replies first, and then inspect them. Otherwise a reply
@@ -248,7 +248,7 @@ func (c *Cluster) NotReadyError() error {
 			errs.NotReady, wait)
 	}
 	var why errorList
-	if err := m.unreachableError(); err != nil {
+	if err := m.selfUnreachableError(); err != nil {
 		why = append(why, err)
 	}
 	for i := range v.Nodes {
@@ -301,7 +301,7 @@ func (m *membership) notMemberError() error {
 		}
 		return fmt.Errorf("%w; this node keeps asking", *p)
 	}
-	if err := m.unreachableError(); err != nil {
+	if err := m.selfUnreachableError(); err != nil {
 		return err
 	}
 	if p := m.waiting.Load(); p != nil {
@@ -448,7 +448,7 @@ const wrongClockMessage = "the clock of this node is far from most others'; set 
 
 type detectedSetupProblems struct {
 	next      time.Time
-	conflicts atomic.Pointer[map[string]observedPeerConflict] // keyed by address; read by any goroutine
+	conflicts atomic.Pointer[map[string]observedIdentityConflict] // keyed by address; read by any goroutine
 	// seedValidAt is the last time at which the configured seeds seemed usable for joining the cluster. It is used
 	// to detect outdated seeds.
 	seedValidAt time.Time
@@ -466,7 +466,7 @@ func (m *membership) detectSetupProblems(t time.Time) {
 	if v == nil {
 		return
 	}
-	m.recordPeerConflicts(v, t)
+	m.recordPeerIdentityConflicts(v, t)
 	m.detectOutdatedSeeds(v, t)
 	for _, addr := range m.seeds.addrs() {
 		p := m.cluster.mux.Peer(addr)

@@ -79,7 +79,7 @@ func (m *membership) areAllOwnersGone() bool {
 		return false
 	case v == nil:
 		isMember := func(id transport.Identity) bool { return id.Cluster != [16]byte{} || m.discovery.memberBoots[id.Boot] }
-		return m.discovery.metMember && m.epochBeforeRejoin() == nil && m.canRuleOutAllSeeds(isMember)
+		return m.discovery.metMember && m.epochBeforeRejoin() == nil && m.isCertainNoLiveSeedMatches(isMember)
 	case !m.cluster.isStandbyOfStoppingCluster(v) || !m.isCurrentMember():
 		return false
 	}
@@ -98,12 +98,12 @@ func (m *membership) areAllOwnersGone() bool {
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)
 	}
-	return m.canRuleOutAllSeeds(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
+	return m.isCertainNoLiveSeedMatches(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// canRuleOutAllSeeds reports whether it is certain that no running seed satisfies the given predicate. A refused
+// isCertainNoLiveSeedMatches reports whether it is certain that no running seed satisfies the given predicate. A refused
 // connection proves that a seed is down. A timeout does not, because the network may be partitioned.
-func (m *membership) canRuleOutAllSeeds(matches func(transport.Identity) bool) bool {
+func (m *membership) isCertainNoLiveSeedMatches(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.configuredAddrs() {
 		if addr == m.seeds.ownAddr {

@@ -52,15 +52,15 @@ type relayMatcher struct {
 	lastID  atomic.Uint64
 	mu      struct {
 		sync.Mutex
-		waiting map[uint64]*unmatchedRelayMessage // keyed by multicast ID
+		waiting map[uint64]*waitingRelayMessage // keyed by multicast ID
 		bytes   int
 	}
 }
 
-// An unmatchedRelayMessage holds the first of the two messages that an owner needs to execute a relayed write,
+// An waitingRelayMessage holds the first of the two messages that an owner needs to execute a relayed write,
 // until the second arrives. It is either the write itself, prefixed with its operation code, or the coordinator's
 // request for the result.
-type unmatchedRelayMessage struct {
+type waitingRelayMessage struct {
 	resultRequest Request
 	request       []byte
 	expiry        *time.Timer
@@ -68,7 +68,7 @@ type unmatchedRelayMessage struct {
 
 func (rs *relayMatcher) init(c *Cluster) {
 	rs.cluster = c
-	rs.mu.waiting = map[uint64]*unmatchedRelayMessage{}
+	rs.mu.waiting = map[uint64]*waitingRelayMessage{}
 	c.Handle(opRelay, rs.serveRelay)
 	c.Handle(opForward, rs.serveForwardedWrite)
 	c.Handle(opAskResult, rs.serveResultRequest)
@@ -109,17 +109,17 @@ func (rs *relayMatcher) serveRelay(r Request) {
 
 func (rs *relayMatcher) serveForwardedWrite(r Request) {
 	if len(r.Body) > 8 && isRelayable(r.Body[8], r.Body[9:]) {
-		rs.executeOnceMatched(uint64At(r.Body, 0), &unmatchedRelayMessage{request: bytes.Clone(r.Body[8:])})
+		rs.executeOrAwaitCounterpart(uint64At(r.Body, 0), &waitingRelayMessage{request: bytes.Clone(r.Body[8:])})
 	}
 }
 
 func (rs *relayMatcher) serveResultRequest(r Request) {
-	rs.executeOnceMatched(uint64At(r.Body, 0), &unmatchedRelayMessage{resultRequest: r})
+	rs.executeOrAwaitCounterpart(uint64At(r.Body, 0), &waitingRelayMessage{resultRequest: r})
 }
 
-// executeOnceMatched executes a relayed write once both the write and the coordinator's request for its result have
+// executeOrAwaitCounterpart executes a relayed write once both the write and the coordinator's request for its result have
 // arrived. msg is one of the two. If it is the first, it is stored for a limited time.
-func (rs *relayMatcher) executeOnceMatched(id uint64, msg *unmatchedRelayMessage) {
+func (rs *relayMatcher) executeOrAwaitCounterpart(id uint64, msg *waitingRelayMessage) {
 	other, waits := rs.matchOrStore(id, msg)
 	if other == nil {
 		if !waits {
@@ -140,12 +140,12 @@ func (rs *relayMatcher) executeOnceMatched(id uint64, msg *unmatchedRelayMessage
 // matchOrStore pairs a relayed write with the request for its result. msg is one of the two. If its counterpart has
 // already arrived, the counterpart is removed and returned. Otherwise msg is stored, unless it is a duplicate or
 // the memory limit is reached.
-func (rs *relayMatcher) matchOrStore(id uint64, msg *unmatchedRelayMessage) (other *unmatchedRelayMessage, stored bool) {
+func (rs *relayMatcher) matchOrStore(id uint64, msg *waitingRelayMessage) (other *waitingRelayMessage, stored bool) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	switch other := rs.mu.waiting[id]; {
 	case other != nil && (other.request == nil) != (msg.request == nil):
-		rs.removeLocked(id)
+		rs.removeWaitingMessageLocked(id)
 		return other, false
 	case other != nil, rs.mu.bytes+msg.size() > maxWaitingBytes:
 		return nil, false
@@ -160,11 +160,11 @@ func (rs *relayMatcher) matchOrStore(id uint64, msg *unmatchedRelayMessage) (oth
 	return nil, true
 }
 
-func (rs *relayMatcher) expire(id uint64, msg *unmatchedRelayMessage) {
+func (rs *relayMatcher) expire(id uint64, msg *waitingRelayMessage) {
 	rs.mu.Lock()
 	waits := rs.mu.waiting[id] == msg
 	if waits {
-		rs.removeLocked(id)
+		rs.removeWaitingMessageLocked(id)
 	}
 	rs.mu.Unlock()
 	if waits {
@@ -172,18 +172,18 @@ func (rs *relayMatcher) expire(id uint64, msg *unmatchedRelayMessage) {
 	}
 }
 
-func (rs *relayMatcher) removeLocked(id uint64) {
+func (rs *relayMatcher) removeWaitingMessageLocked(id uint64) {
 	h := rs.mu.waiting[id]
 	h.expiry.Stop()
 	rs.mu.bytes -= h.size()
 	delete(rs.mu.waiting, id)
 }
 
-func (h *unmatchedRelayMessage) size() (bytes int) { return messageOverheadBytes + len(h.request) }
+func (h *waitingRelayMessage) size() (bytes int) { return messageOverheadBytes + len(h.request) }
 
 // replyWriteNotRelayed answers the coordinator's waiting request, if h holds one, with an error that says that the
 // relayed write did not arrive.
-func (h *unmatchedRelayMessage) replyWriteNotRelayed() { h.resultRequest.Fail(codeNotForwarded, "") }
+func (h *waitingRelayMessage) replyWriteNotRelayed() { h.resultRequest.Fail(codeNotForwarded, "") }
 
 // The rest of this file implements the coordinator's side of relaying.
 
@@ -241,7 +241,7 @@ func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline 
 	for i, n := range to {
 		kept := n.Health.far.unanswered.Add(int64(len(request)))
 		if kept > maxUnansweredBytes {
-			m.failUnsent(i, transport.ErrBusy)
+			m.reportNotSentToTarget(i, transport.ErrBusy)
 		} else {
 			left = append(left, i)
 		}
@@ -274,7 +274,7 @@ func (m *multicastWrite) sendToRelay(targets []int) (remaining []int) {
 	head = append(head, encodeUint64s(relay.UID)...)
 	err := relay.Peer.Call(opRelay, m.deadline, head, m.request[8:], completionFunc(func(reply []byte, err error) {
 		m.answered.Store(true)
-		m.completeTarget(targets[at], reply, err)
+		m.reportTargetResult(targets[at], reply, err)
 	}), 0)
 	if err != nil {
 		return targets
@@ -294,7 +294,7 @@ func (m *multicastWrite) requestRelayedWriteResult(targetIndex int) {
 	m.callTarget(targetIndex, opAskResult, encodeUint64s(m.id), nil, func(reply []byte, err error) {
 		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
 		case refusal == nil || refusal.Code != codeNotForwarded:
-			m.completeTarget(targetIndex, reply, err)
+			m.reportTargetResult(targetIndex, reply, err)
 		case pending && m.relay.isUsableAsRelay() && (run.Now().Before(m.due) || relay.answeredAt.Load() > sent.UnixNano()):
 			m.requestRelayedWriteResult(targetIndex)
 		default:
@@ -306,27 +306,27 @@ func (m *multicastWrite) requestRelayedWriteResult(targetIndex int) {
 
 func (m *multicastWrite) sendDirectly(targetIndex int) {
 	m.callTarget(targetIndex, m.op, encodeUint64s(m.to[targetIndex].UID), m.request[8:], func(reply []byte, err error) {
-		m.completeTarget(targetIndex, reply, err)
+		m.reportTargetResult(targetIndex, reply, err)
 	})
 }
 
 func (m *multicastWrite) callTarget(targetIndex int, op replica.Op, head, body []byte, onReply completionFunc) {
 	err := m.to[targetIndex].Peer.Call(op, m.deadline, head, body, onReply, 0)
 	if err != nil {
-		m.failUnsent(targetIndex, err)
+		m.reportNotSentToTarget(targetIndex, err)
 	}
 }
 
-// failUnsent completes the write to the target with an error that guarantees that the write had no effect there.
-func (m *multicastWrite) failUnsent(targetIndex int, why error) {
+// reportNotSentToTarget completes the write to the target with an error that guarantees that the write had no effect there.
+func (m *multicastWrite) reportNotSentToTarget(targetIndex int, why error) {
 	if errors.Is(why, transport.ErrBusy) {
-		m.completeTarget(targetIndex, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})
+		m.reportTargetResult(targetIndex, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})
 	} else {
-		m.completeTarget(targetIndex, nil, transport.ErrDown)
+		m.reportTargetResult(targetIndex, nil, transport.ErrDown)
 	}
 }
 
-func (m *multicastWrite) completeTarget(targetIndex int, reply []byte, err error) {
+func (m *multicastWrite) reportTargetResult(targetIndex int, reply []byte, err error) {
 	far := &m.to[targetIndex].Health.far
 	far.unanswered.Add(-int64(len(m.request)))
 	if err == nil {

@@ -171,7 +171,7 @@ func (r *Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) (viewIf
 		r.ReplyWithStatus(replica.Invalid)
 	case v == nil || c.life.Closing.Load():
 		r.ReplyWithStatus(replica.NotReady)
-	case (r.onWorker || !r.Arrived.Before(r.Deadline)) && c.CountIfExpired(r.Deadline):
+	case (r.onWorker || !r.Arrived.Before(r.Deadline)) && c.CountRequestIfExpired(r.Deadline):
 		// The request's deadline has passed. To save reading the clock, this is checked only for requests that
 		// waited for a worker or were already late on arrival.
 		r.ReplyWithStatus(replica.Overloaded)
@@ -193,8 +193,8 @@ func (r *Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) (viewIf
 	return nil
 }
 
-// AdmitKey is like Admit but also checks that this node owns the request's key.
-func (r *Request) AdmitKey(decodeErr error, q *replica.Request) (viewIfAdmitted *View) {
+// AdmitIfKeyOwned is like Admit but also checks that this node owns the request's key.
+func (r *Request) AdmitIfKeyOwned(decodeErr error, q *replica.Request) (viewIfAdmitted *View) {
 	v := r.Admit(decodeErr, q.To, q.Epoch, q.Stamp)
 	if v == nil {
 		return nil
@@ -206,8 +206,8 @@ func (r *Request) AdmitKey(decodeErr error, q *replica.Request) (viewIfAdmitted 
 	return v
 }
 
-// CountIfExpired reports whether the deadline of queued work has passed, and if so increments ExpiredRequests.
-func (c *Cluster) CountIfExpired(deadline time.Time) (expired bool) {
+// CountRequestIfExpired reports whether the deadline of queued work has passed, and if so increments ExpiredRequests.
+func (c *Cluster) CountRequestIfExpired(deadline time.Time) (expired bool) {
 	if !defences.Expiry || !run.Now().After(deadline) {
 		return false
 	}

@@ -196,7 +196,7 @@ const RollingRestartPause = 5 * time.Minute
 // otherwise go unnoticed, because existing members remember each other's addresses.
 //
 // The seeds are outdated if they are all fixed addresses, and none has led to a member for the duration
-// RollingRestartPause. The check must run after recordPeerConflicts.
+// RollingRestartPause. The check must run after recordPeerIdentityConflicts.
 func (m *membership) detectOutdatedSeeds(v *View, now time.Time) {
 	r := &m.reported
 	exists := func(addr string) bool {
@@ -354,7 +354,7 @@ func (m *membership) sendReachabilityQueries(t time.Time) {
 	m.reach.next = t.Add(reachCheckInterval)
 	v := m.cluster.View()
 	asked := 0
-	for _, addr := range m.contactAddrs() {
+	for _, addr := range m.seedAndMemberAddrs() {
 		p := m.cluster.mux.Peer(addr)
 		id := p.Remote()
 		switch {
@@ -427,9 +427,9 @@ func (r *reachabilityReports) recordReply(addr string, body []byte, err error) {
 	r.mu.why[addr] = why
 }
 
-// unreachableError returns an error that lists the nodes that cannot reach this node. It returns nil if any node
+// selfUnreachableError returns an error that lists the nodes that cannot reach this node. It returns nil if any node
 // can, or if none has replied.
-func (m *membership) unreachableError() error {
+func (m *membership) selfUnreachableError() error {
 	m.reach.mu.Lock()
 	defer m.reach.mu.Unlock()
 	var all []string

@@ -59,9 +59,9 @@ func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 	return !c.mu.horizonsCompared[id]
 }
 
-// uncheckedGCHorizonReports returns the peers' replies whose tombstone GC horizons have yet to be compared with the
+// repliesAwaitingStaleDirCheck returns the peers' replies whose tombstone GC horizons have yet to be compared with the
 // local data directory. The comparison shows whether the directory is an old copy.
-func (c *clockMonitor) uncheckedGCHorizonReports() (byNodeID map[string]clockReading) {
+func (c *clockMonitor) repliesAwaitingStaleDirCheck() (byNodeID map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, r := range c.mu.readings {
@@ -79,7 +79,7 @@ func (c *clockMonitor) uncheckedGCHorizonReports() (byNodeID map[string]clockRea
 // progress with the peers'. If so, it marks the directory as stale. Peers with a newer membership epoch are
 // compared later, once this node knows which partitions it still owns.
 func (c *clockMonitor) detectStaleDirectory() {
-	for id, r := range c.uncheckedGCHorizonReports() {
+	for id, r := range c.repliesAwaitingStaleDirCheck() {
 		v := c.cluster.View()
 		i := v.Ring.Index(id)
 		if i < 0 || r.epoch > v.Number {

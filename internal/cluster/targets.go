@@ -165,15 +165,15 @@ const maxNetworkDelay = 2 * time.Second
 // assumedRoundTrip is the round-trip time that the ordinary request timeouts already allow for.
 const assumedRoundTrip = 250 * time.Millisecond
 
-// ExtraNetworkDelay returns how much to add to an ordinary timeout to allow for the most distant live member. It is
+// ExtraTimeoutForSlowNetwork returns how much to add to an ordinary timeout to allow for the most distant live member. It is
 // 0 unless the network is very slow.
-func (c *Cluster) ExtraNetworkDelay(v *View) time.Duration {
+func (c *Cluster) ExtraTimeoutForSlowNetwork(v *View) time.Duration {
 	return min(2*max(c.longestRoundTrip(v)-assumedRoundTrip, 0), maxNetworkDelay)
 }
 
-// RoundTripAllowance returns twice the round-trip time to the most distant live member, up to maxNetworkDelay. Add it
+// ExtraTimeoutForRoundTrip returns twice the round-trip time to the most distant live member, up to maxNetworkDelay. Add it
 // to a timeout that allows only for processing time.
-func (c *Cluster) RoundTripAllowance(v *View) time.Duration {
+func (c *Cluster) ExtraTimeoutForRoundTrip(v *View) time.Duration {
 	return min(2*c.longestRoundTrip(v), maxNetworkDelay)
 }
 

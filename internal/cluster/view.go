@@ -220,7 +220,7 @@ func (m *membership) publishView() {
 	if m.gossip != nil {
 		m.publishGossipMeta()
 		if newEpoch {
-			m.gossip.SetSeeds(m.contactAddrs())
+			m.gossip.SetSeeds(m.seedAndMemberAddrs())
 		}
 		if newEpoch && place.Movable() {
 			m.gossip.Restrict(func(id string) bool { return place.Ring.Index(id) >= 0 })
@@ -248,7 +248,7 @@ func (m *membership) publishView() {
 			n.Degraded = gossipMeta(g.Meta).hasFlag(flagDegraded)
 			n.Full = gossipMeta(g.Meta).hasFlag(flagFull)
 			n.SlowSyncs = gossipMeta(g.Meta).hasFlag(flagSlowSyncs)
-			v.AnyBeforeWatermarks = v.AnyBeforeWatermarks || gossipMeta(g.Meta).lacksWatermarkSupport()
+			v.AnyBeforeWatermarks = v.AnyBeforeWatermarks || gossipMeta(g.Meta).lacksExpiryWatermarkSupport()
 		}
 		n.Dead = n.Dead || place.Standing(i).Expelled
 		n.OffLimits = !n.Near && m.cluster.IsConfinedToOwnDataCentre()

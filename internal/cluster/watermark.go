@@ -18,8 +18,8 @@ const (
 
 // RaiseExpiryWatermark records that a TTL deadline, in Unix milliseconds, has passed on some member's clock. It returns
 // false if the deadline is so far ahead that the member's clock must be wrong.
-func (c *Cluster) RaiseExpiryWatermark(deadline int64) (accepted bool) {
-	return deadline <= c.store.Watermark.Load() || c.store.Watermark.Raise(deadline, c.agreedWallTime())
+func (c *Cluster) RaiseExpiryWatermark(passedTTLDeadlineMillis int64) (accepted bool) {
+	return passedTTLDeadlineMillis <= c.store.Watermark.Load() || c.store.Watermark.Raise(passedTTLDeadlineMillis, c.agreedWallTime())
 }
 
 // clampToExpiryWatermark returns the later of t and the expiry watermark. The watermark is the latest TTL deadline

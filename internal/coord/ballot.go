@@ -99,7 +99,7 @@ func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *QuorumF
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
 		err = c.awaitRetryAfterPaxosFailure(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
-	return paxos.PrepareResult{}, c.finalOrRetryableError(ctx, f, deadline, err)
+	return paxos.PrepareResult{}, c.failOrRequestRetry(ctx, f, deadline, err)
 }
 
 // mergeMinorityWrites reads all live owners and merges their records into the result of a Paxos prepare. A prepare
@@ -171,9 +171,9 @@ func (c *Coordinator) awaitRetryAfterPaxosFailure(
 	return QuorumFailureCause(ctx, v)
 }
 
-// finalOrRetryableError returns the call's final error if err is set or the deadline has passed. Otherwise it returns
+// failOrRequestRetry returns the call's final error if err is set or the deadline has passed. Otherwise it returns
 // errPreempted, which asks for a retry.
-func (c *Coordinator) finalOrRetryableError(ctx context.Context, f *QuorumFailure, deadline time.Time, err error) error {
+func (c *Coordinator) failOrRequestRetry(ctx context.Context, f *QuorumFailure, deadline time.Time, err error) error {
 	if err == nil && !hasTimeLeft(ctx, deadline) {
 		f.Cause = errPreempted
 		err = QuorumFailureCause(ctx, replica.Pending)
@@ -190,7 +190,7 @@ func (c *Coordinator) releaseBallot(b *ballot) {
 	q := replica.Request{Epoch: b.view.Number, Stamp: c.store.Clock.Now(), Key: unsafeKeyBytes(b.Key)}
 	for _, t := range b.targets {
 		if t.Local() {
-			c.owner.ReleasePrepare(&b.Prepare)
+			c.owner.WithdrawPaxosPrepare(&b.Prepare)
 		} else if !t.Down {
 			q.To = t.UID
 			_ = c.cluster.Send(t.Node, paxos.OpRelease, b.Append(q.AppendRead(nil)), nil,

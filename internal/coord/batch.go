@@ -27,7 +27,7 @@ const (
 // steps:
 //
 //  1. beginBatch collects the waiting calls and gets a majority to promise a ballot.
-//  2. addDecisionToBatch lets each call choose what to write. Each call sees the writes of the calls before it.
+//  2. chooseWriteAndAddToBatch lets each call choose what to write. Each call sees the writes of the calls before it.
 //     Nothing is sent yet.
 //  3. proposeOrAbandonBatch sends the last value or a no-op, or releases the ballot. On success all calls end.
 //     Otherwise they wait for the next batch, where they learn whether their writes took effect.
@@ -56,7 +56,7 @@ type paxosBatch struct {
 
 	// pending is the key's record with the batch's writes so far applied. The next call in the batch sees this
 	// state.
-	pending   paxos.PendingRecord
+	pending   paxos.BatchRecordBuilder
 	lastWrite *vclock.Set // the record after the most recent write
 	bytes     int         // total size of the written values
 	writers   int         // number of calls that have written
@@ -97,24 +97,24 @@ func (c *strongCall) runNextPaxosStep() error {
 	case next == nil:
 		return c.runPrepareOrAccept(b)
 	case next == c:
-		return c.addDecisionToBatch(b)
+		return c.chooseWriteAndAddToBatch(b)
 	case !next.runsFunction:
-		next.computeWriteOfBlockedCall(b)
+		next.chooseWriteForQueuedCall(b)
 	}
 	return nil
 }
 
-// computeWriteOfBlockedCall computes the write of c, a call whose goroutine is blocked in the queue, and adds it to b.
+// chooseWriteForQueuedCall computes the write of c, a call whose goroutine is blocked in the queue, and adds it to b.
 // It runs on another call's goroutine. Waking c's goroutine would take longer than the work itself, and would delay
 // all other Paxos ballots for the key.
-func (c *strongCall) computeWriteOfBlockedCall(b *paxosBatch) {
+func (c *strongCall) chooseWriteForQueuedCall(b *paxosBatch) {
 	c.leaveMu.Lock()
 	defer c.leaveMu.Unlock()
 	if c.queue == nil {
 		// The call has just left the queue.
 		return
 	}
-	c.decideErr = c.addDecisionToBatch(b)
+	c.decideErr = c.chooseWriteAndAddToBatch(b)
 	if c.decideErr != nil {
 		c.shard().Lock()
 		c.queue.setActiveCallLocked(c)
@@ -168,7 +168,7 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 	// A value's header lists the recent Paxos writes, which lets a retrying call tell whether its write took
 	// effect. Entries older than receiptsFrom can be dropped, because their calls have certainly timed out.
 	receiptsFrom := p.coord.store.Clock.TimestampAtNowPlus(-p.coord.life.MaxRequest - 2*p.coord.life.MaxClockOffset)
-	b.pending = paxos.NewPendingRecord(b.found, p.coord.store.Self.Actor, receiptsFrom)
+	b.pending = paxos.NewBatchRecordBuilder(b.found, p.coord.store.Self.Actor, receiptsFrom)
 	p.shard().Lock()
 	q.batch = b
 	p.shard().Unlock()
@@ -200,7 +200,7 @@ func (p *paxosPhaseRunner) appendBatchableCalls(calls []*strongCall) []*strongCa
 		}
 		// Leave a slow Update for the next batch, because it would delay every call in this batch. An Update is
 		// expected to be slow if its function, or a recent Update function on this key, took long to run.
-		slow := c.lease != initialLease || (c.maxTimeBlockingQueue(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
+		slow := c.lease != initialLease || (c.maxTimeToBlockOtherCalls(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
 		}
@@ -226,9 +226,9 @@ func (b *paxosBatch) nextCallLocked() *strongCall {
 	return nil
 }
 
-// addDecisionToBatch lets the call choose what to write, if anything, and applies that to the record that b will
+// chooseWriteAndAddToBatch lets the call choose what to write, if anything, and applies that to the record that b will
 // propose.
-func (c *strongCall) addDecisionToBatch(b *paxosBatch) error {
+func (c *strongCall) chooseWriteAndAddToBatch(b *paxosBatch) error {
 	b.next++
 	b.pending.AssignNextCallTimestamp(len(b.calls) - b.next)
 	d, err := c.decideUnlessAlreadyApplied(b)

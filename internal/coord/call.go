@@ -32,7 +32,7 @@ type quorumCall struct {
 // wakeIfOwnerReconnectedLocked stops waiting for a quorum if a previously unreachable owner has reconnected. The
 // call can then retry with that owner, rather than wait for others that may hang. It does nothing until the hedge
 // delay has passed since the call's start.
-func (c *quorumCall) wakeIfOwnerReconnectedLocked(answers []ReplyStatus, start, now time.Time) {
+func (c *quorumCall) wakeIfOwnerReconnectedLocked(answers []OwnerReplyOutcome, start, now time.Time) {
 	for i, a := range answers {
 		t := &c.targets[i]
 		wasAway := (t.Down && a.Err == errs.Down) || a.Err == errs.Disconnected
@@ -76,15 +76,15 @@ func (c *quorumCall) awaitDecisionAndLock(done <-chan struct{}) {
 // tests nondeterministic.
 const watchdogInterval = 25*time.Millisecond + 19*time.Nanosecond
 
-// A watchdog periodically checks the deadlines of all calls in flight, so that they need no timers. The transport
+// A deadlineWatchdog periodically checks the deadlines of all calls in flight, so that they need no timers. The transport
 // times out remote requests, but nothing else would notice a hung local disk.
-type watchdog struct {
+type deadlineWatchdog struct {
 	asleep atomic.Bool // set while there are no calls
 	alarm  run.Signal
 }
 
 // wake restarts an idle watchdog. It must be called at the start of every call.
-func (s *watchdog) wake() {
+func (s *deadlineWatchdog) wake() {
 	if s.asleep.Load() && s.asleep.CompareAndSwap(true, false) {
 		s.alarm.Set()
 	}

@@ -21,8 +21,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A versionedResult is the result of a causal write or a forwarded call.
-type versionedResult struct {
+// A recordAndVersion is the result of a causal write or a forwarded call.
+type recordAndVersion struct {
 	// version includes the write itself and all earlier writes that the writer had seen.
 	version vclock.Version
 	// GetResult is the key's record, merged from the owners' answers. For a change to a counter, set or map, it is the
@@ -49,17 +49,17 @@ func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, e
 // prefers this node. Updates and mutations from all nodes go to the key's first healthy owner, so that they
 // normally run one at a time. At the consistency levels LocalOne and LocalQuorum, only owners in this data centre
 // are asked.
-func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versionedResult, error) {
+func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (recordAndVersion, error) {
 	f := w.newQuorumFailure()
 	v, deadline, err := c.beginCall(ctx)
 	for range MaxAttempts {
 		if err != nil {
-			return versionedResult{}, f.ErrorWithCause(err)
+			return recordAndVersion{}, f.ErrorWithCause(err)
 		}
 		p := v.Partition(unsafeKeyBytes(w.Key))
 		targets, _, failed := chooseTargets(v, p, &f, nil)
 		if failed != nil {
-			return versionedResult{}, failed
+			return recordAndVersion{}, failed
 		}
 		if w.Level.isLocal() {
 			targets = slices.DeleteFunc(targets, isInOtherDataCentre)
@@ -77,27 +77,27 @@ func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versioned
 		}
 		epoch = max(epoch, c.store.Place().Number)
 		if epoch <= v.Number {
-			return versionedResult{}, f.ErrorWithCause(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.Partial))
+			return recordAndVersion{}, f.ErrorWithCause(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.Partial))
 		}
 		v, err = c.awaitViewAtEpoch(ctx, epoch, deadline)
 	}
-	return versionedResult{}, f.ErrorWithCause(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, MaxAttempts))
+	return recordAndVersion{}, f.ErrorWithCause(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, MaxAttempts))
 }
 
 // coordinateCausalWrite performs a causal write at this node, an owner.
-func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (versionedResult, error) {
+func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (recordAndVersion, error) {
 	if c.cluster.CheckCanIssueTimestamps() != nil {
-		return versionedResult{}, refusalError{errs.ClockSkew}
+		return recordAndVersion{}, refusedToCoordinateError{errs.ClockSkew}
 	}
 	if !v.Owned.Has(v.Partition(unsafeKeyBytes(w.Key))) && defences.CausalOwners {
-		return versionedResult{}, refusalError{errs.NotOwner}
+		return recordAndVersion{}, refusedToCoordinateError{errs.NotOwner}
 	}
 	if w.Mutation != nil && c.writePathOf(w) == ballotPath {
 		// This mutation needs Paxos. It was forwarded by a node of version 0.3.0, which did not use Paxos for
 		// mutations.
 		made, err := c.mutateStrong(ctx, w, deadline)
 		set, _ := made.Set() // A record that was just encoded always decodes.
-		return versionedResult{vclock.Version{Past: set.History}, GetResult{Record: made}}, err
+		return recordAndVersion{vclock.Version{Past: set.History}, GetResult{Record: made}}, err
 	}
 	if !w.failOnUnseen && w.Mutation == nil {
 		return c.storeAndReplicateCausalWrite(ctx, v, *w, deadline)
@@ -113,7 +113,7 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline)
 	c.owner.Waits.RecordIfLong(w.Key, activity.OtherCalls, began)
 	if err != nil {
-		return versionedResult{}, w.newQuorumFailure().ErrorWithCause(err)
+		return recordAndVersion{}, w.newQuorumFailure().ErrorWithCause(err)
 	}
 	out, err := c.storeAndReplicateCausalWrite(ctx, v, *w, deadline)
 	if errors.Is(err, errs.Conflict) {
@@ -125,7 +125,7 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 }
 
 // storeAndReplicateCausalWrite syncs a causal write to the local WAL, and then sends it to the other owners.
-func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (versionedResult, error) {
+func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (recordAndVersion, error) {
 	f := w.newQuorumFailure()
 	p := v.Partition(unsafeKeyBytes(w.Key))
 	targets, need, err := chooseTargets(v, p, &f, nil)
@@ -136,7 +136,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		err = c.checkFreeSpace(targets, need, &f)
 	}
 	if err != nil {
-		return versionedResult{}, err
+		return recordAndVersion{}, err
 	}
 	w.above = vclock.Dot{}
 	shadowed := false // a last-writer-wins write superseded the previous attempt
@@ -147,12 +147,12 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		// storing anything.
 		call := c.writes.Get(ring.Token(f.Key))
 		if call == nil {
-			return versionedResult{}, f.ErrorWithCause(errTooManyWrites)
+			return recordAndVersion{}, f.ErrorWithCause(errTooManyWrites)
 		}
 		step, err := c.applyCausalWriteLocally(ctx, v, &w, &f, deadline)
 		if err != nil {
 			call.slot.Release()
-			_, isRefusal := err.(refusalError)
+			_, isRefusal := err.(refusedToCoordinateError)
 			switch conflict, isConflict := err.(*ConflictError); {
 			case isConflict:
 				conflict.Unknown = f.Unknown
@@ -161,7 +161,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 			case !isRefusal || f.Unknown:
 				err = f.ErrorWithCause(err)
 			}
-			return versionedResult{}, err
+			return recordAndVersion{}, err
 		}
 		// The write is stored locally, so any failure from here on has an unknown outcome.
 		f.Unknown = true
@@ -176,7 +176,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 				return out, err
 			}
 			if attempt == MaxAttempts {
-				return versionedResult{}, f.ErrorWithCause(fmt.Errorf("%w: strong writes have superseded it %d times in a row",
+				return recordAndVersion{}, f.ErrorWithCause(fmt.Errorf("%w: strong writes have superseded it %d times in a row",
 					errs.Timeout, MaxAttempts))
 			}
 			w.Seen = step.version
@@ -186,7 +186,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 			continue
 		}
 		if err != nil {
-			return versionedResult{}, err
+			return recordAndVersion{}, err
 		}
 		held, err := replica.Join(step.record, ownersHold)
 		set, decodeErr := held.Set()
@@ -194,27 +194,27 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		visible := set.Floor.Less(step.dot)
 		switch {
 		case err != nil:
-			return versionedResult{}, f.ErrorWithCause(err)
+			return recordAndVersion{}, f.ErrorWithCause(err)
 		case visible && step.renewsDot:
 			// The first attempt applied the CRDT mutation, and this retry only raised its timestamp. The caller's
 			// result is therefore the value that the first attempt produced.
-			return versionedResult{step.version, GetResult{Record: first}}, nil
+			return recordAndVersion{step.version, GetResult{Record: first}}, nil
 		case visible || !defences.Restamp:
 			if w.Mutation != nil {
 				// Return the record that this mutation produced, not the merge of the replicas' replies, which may
 				// already include later changes.
 				held = step.record
 			}
-			return versionedResult{step.version, GetResult{Record: held}}, nil
+			return recordAndVersion{step.version, GetResult{Record: held}}, nil
 		case step.dot.Stamp <= c.store.Horizons.ForPartition(p).Promised:
 			// After a clock jump, tombstone GC can pass the timestamp of a write that is still in flight. The write
 			// then looks overwritten even if it was not. Its outcome cannot be determined, so fail.
-			return versionedResult{}, f.ErrorWithCause(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
+			return recordAndVersion{}, f.ErrorWithCause(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
 		case shadowed:
 			// The write was already retried with a timestamp above everything that the replicas held, and has lost
 			// to a newer write again. That newer write must be concurrent, so report success: this write took
 			// effect and was then overwritten.
-			return versionedResult{step.version, GetResult{Record: step.record}}, nil
+			return recordAndVersion{step.version, GetResult{Record: step.record}}, nil
 		}
 		// Another owner holds a newer last-writer-wins write, which hides this write. Retry with a higher
 		// timestamp, and let the retry replace the first attempt (rule: not-shadowed).
@@ -327,7 +327,7 @@ func (c *Coordinator) applyCausalWriteLocally(
 	if verdict != store.Handled {
 		unlock()
 		_ = c.store.AwaitEpochChange(ctx, deadline) // Wait, so that the next attempt uses the new epoch.
-		return step, refusalError{errs.Stale}
+		return step, refusedToCoordinateError{errs.Stale}
 	}
 	failed, err := run.Wait(ctx, deadline, synced)
 	ignoresFailure := failed != errs.Behind && !defences.SyncFirst
@@ -339,7 +339,7 @@ func (c *Coordinator) applyCausalWriteLocally(
 		f.Unknown = true
 		return step, cmp.Or(err, failed)
 	default:
-		return step, asRefusal(failed)
+		return step, asRefusalToCoordinate(failed)
 	}
 }
 
@@ -360,16 +360,16 @@ func (c *Coordinator) isAttemptStillValid(v *cluster.View, partition int, attemp
 func (c *Coordinator) buildCausalRecord(
 	ctx context.Context, v *cluster.View, w *Write, deadline time.Time,
 ) (step causalAttempt, err error) {
-	if c.cluster.CountIfExpired(deadline) {
+	if c.cluster.CountRequestIfExpired(deadline) {
 		return step, errs.Timeout
 	}
 	step.promiseForgetCount = c.store.Ballots.PromiseSweepCount()
 	step.horizon = c.store.Horizons.ForPartition(v.Partition(unsafeKeyBytes(w.Key))).Recorded
 	if err := c.store.JoinFence.AwaitUnblocked(ctx, deadline); err != nil {
-		return step, asRefusal(err)
+		return step, asRefusalToCoordinate(err)
 	}
 	if s := c.store.CheckAcceptsWrites(); s != replica.OK || v.Number != c.store.Place().Number {
-		return step, refusalError{cmp.Or(errs.FromStatus(s), errs.Stale)}
+		return step, refusedToCoordinateError{cmp.Or(errs.FromStatus(s), errs.Stale)}
 	}
 	set, err := c.readLocalCopy(ctx, w.Key, deadline)
 	if err != nil {
@@ -378,7 +378,7 @@ func (c *Coordinator) buildCausalRecord(
 	if set.Floor.Stamp <= step.horizon {
 		// Drop any sibling left by a put that lost to a Paxos write. This must happen before the version vector is
 		// pruned below, which erases the evidence that the put lost.
-		set = paxos.WithoutWriteMissedByBallot(set)
+		set = paxos.WithoutLatePlainWrite(set)
 	}
 	set.History = set.History.Retire(store.HorizonDot(step.horizon))
 	if w.Mutation != nil {
@@ -387,7 +387,7 @@ func (c *Coordinator) buildCausalRecord(
 	now := c.cluster.AgreedNowForExpiry()
 	seen := w.Seen
 	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.IsExpired(s, now) }
-	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutReproposalsOfSeenValues(set, seen).Siblings, unseen) {
+	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutCopiesOfSeenValues(set, seen).Siblings, unseen) {
 		return step, &ConflictError{Key: w.Key, Held: replica.FromSet(set)}
 	}
 	step.dot, err = c.newCausalDot(ctx, max(w.above.Stamp, seen.Max().Stamp, set.Max().Stamp), deadline)
@@ -430,13 +430,13 @@ func (c *Coordinator) awaitPendingBallot(ctx context.Context, v *cluster.View, w
 func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline time.Time) (vclock.Dot, error) {
 	stamp, err := c.newTimestamp(ctx, above, deadline)
 	if err != nil {
-		return vclock.Dot{}, asRefusal(err)
+		return vclock.Dot{}, asRefusalToCoordinate(err)
 	}
 	return vclock.Dot{Stamp: stamp, Actor: c.store.Self.CausalActor()}, nil
 }
 
 // readLocalCopy reads this node's record of the key, giving up at the deadline. If the record is corrupt, it
-// returns a refusalError, which makes another owner coordinate the write.
+// returns a refusedToCoordinateError, which makes another owner coordinate the write.
 func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline time.Time) (vclock.Set, error) {
 	if got, ok := c.getLocal(context.Background(), key, nil); ok {
 		return got.Set()
@@ -452,7 +452,7 @@ func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline ti
 		read <- errs.Overloaded
 	}
 	if failed, err := run.Wait(ctx, deadline, read); err != nil || failed != nil {
-		return vclock.Set{}, asRefusal(cmp.Or(err, failed))
+		return vclock.Set{}, asRefusalToCoordinate(cmp.Or(err, failed))
 	}
 	return own.Set()
 }
@@ -468,7 +468,7 @@ func (c *Coordinator) causalWriteNeedsPaxos(key string, attempt *causalAttempt, 
 	}
 	theirs, _ := ownersRecord.Set() // Both records were decoded successfully before.
 	own, _ := attempt.record.Set()
-	if paxos.HasMissedBallot(own, theirs) {
+	if paxos.HasCausalWriteMissedBallot(own, theirs) {
 		return true
 	}
 	hidden := attempt.dot.Less(theirs.Floor)
@@ -483,7 +483,7 @@ func (c *Coordinator) causalWriteNeedsPaxos(key string, attempt *causalAttempt, 
 // timestamp above the returned record.
 func (c *Coordinator) commitCausalWriteWithPaxos(
 	ctx context.Context, w *Write, step *causalAttempt, deadline time.Time,
-) (result versionedResult, mustRetry bool, err error) {
+) (result recordAndVersion, mustRetry bool, err error) {
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.failure.Unknown = true
 	call.above = step.dot.Stamp
@@ -499,28 +499,28 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 	}
 	// aboveFloor is set if the causal write is newer than the last write that replaced all of the key's values.
 	var aboveFloor bool
-	call.decide = func(f *paxos.PrepareResult, _ time.Time) (strongCallDecision, error) {
+	call.decide = func(f *paxos.PrepareResult, _ time.Time) (strongCallIntent, error) {
 		aboveFloor = f.Floor.Less(step.dot)
 		if aboveFloor && f.MayHaveReplacedCausalWrite(step.dot) {
-			return strongCallDecision{}, call.failure.ErrorWithCause(errOutcomeUnknown)
+			return strongCallIntent{}, call.failure.ErrorWithCause(errOutcomeUnknown)
 		}
 		if aboveFloor && f.HasLostCausalWrite(step.dot) {
 			mustRetry = true
-			return strongCallDecision{}, nil
+			return strongCallIntent{}, nil
 		}
 		if aboveFloor {
 			joined := f.MergeCausalWrite(own, w.Seen)
 			mustRetry = false
-			return strongCallDecision{replace: &joined}, nil
+			return strongCallIntent{replace: &joined}, nil
 		}
 		// touched means that a concurrent Touch (a change of TTL) has rewritten a value that this write meant to
 		// replace.
-		touched := len(paxos.WithoutReproposalsOfSeenValues(f.Set, w.Seen).Siblings) < len(f.Siblings)
+		touched := len(paxos.WithoutCopiesOfSeenValues(f.Set, w.Seen).Siblings) < len(f.Siblings)
 		if !touched && f.MayHaveReadCausalWrite(step.dot) {
-			return strongCallDecision{}, call.failure.ErrorWithCause(errOutcomeUnknown)
+			return strongCallIntent{}, call.failure.ErrorWithCause(errOutcomeUnknown)
 		}
 		mustRetry = !f.OriginatesFromWrite(step.dot) || touched
-		return strongCallDecision{}, nil
+		return strongCallIntent{}, nil
 	}
 	out, err := call.run()
 	result.version = step.version

@@ -132,8 +132,8 @@ func (u *strongUpdate) assertWriteIsFromLastCallback(wrote *vclock.Set) {
 	}
 }
 
-// assertFullRecord asserts that a read returns a full record rather than a digest.
-func assertFullRecord(key string, got *GetResult) {
+// assertRecordIsNotDigest asserts that a read returns a full record rather than a digest.
+func assertRecordIsNotDigest(key string, got *GetResult) {
 	if got.Digest {
 		invariants.Check(false, "write-back", "a read of %q answers with a digest", key)
 	}

@@ -14,7 +14,7 @@ import (
 // accept the resulting record, or withdraws the ballot if there is nothing to send.
 func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *paxosBatch) error {
 	q := p.queue
-	record, step := p.chooseBatchStep(b)
+	record, step := p.chooseRecordAndAction(b)
 	failure := *p.failure
 	// Clear Unknown, so that afterwards it says only whether an owner may have stored this attempt's record.
 	failure.Unknown = false
@@ -64,10 +64,10 @@ func (p *paxosPhaseRunner) sendPaxosAccept(b *paxosBatch, record vclock.Set, f *
 	return err
 }
 
-// chooseBatchStep returns the batch's next step, and the record that the key holds if the step succeeds. It marks
+// chooseRecordAndAction returns the batch's next step, and the record that the key holds if the step succeeds. It marks
 // the writes as sent while holding the queue lock. A call that gives up concurrently therefore either cancels the
 // batch in time, or learns that its write was sent.
-func (p *paxosPhaseRunner) chooseBatchStep(b *paxosBatch) (record vclock.Set, step paxos.BatchAction) {
+func (p *paxosPhaseRunner) chooseRecordAndAction(b *paxosBatch) (record vclock.Set, step paxos.BatchAction) {
 	if b.replace != nil {
 		b.found.SetValuesToPropose(*b.replace)
 	}
@@ -78,8 +78,8 @@ func (p *paxosPhaseRunner) chooseBatchStep(b *paxosBatch) (record vclock.Set, st
 	found := b.found
 	p.shard().Lock()
 	defer p.shard().Unlock()
-	step = b.summarizeLocked(q).NextAction()
-	q.adjustForBatchStep(b, step)
+	step = b.factsForNextActionLocked(q).NextAction()
+	q.adjustNextBallot(b, step)
 	switch step {
 	case paxos.BatchAnswer:
 		record = found.Set
@@ -98,8 +98,8 @@ func (p *paxosPhaseRunner) chooseBatchStep(b *paxosBatch) (record vclock.Set, st
 	return record, step
 }
 
-// summarizeLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
-func (b *paxosBatch) summarizeLocked(q *keyQueue) paxos.BatchSummary {
+// factsForNextActionLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
+func (b *paxosBatch) factsForNextActionLocked(q *keyQueue) paxos.BatchSummary {
 	now := run.Now()
 	facts := paxos.BatchSummary{
 		HasWrites:            b.pending.HasWrite(),
@@ -157,7 +157,7 @@ func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 //  3. Owners B and C choose ballot 20, which has seen neither value and overwrites the value of ballot 10.
 //     The acknowledged write is lost.
 func (b *paxosBatch) buildRecordForAccept(record vclock.Set) vclock.Set {
-	whole := b.found.WithReplacedCausalSiblings(record)
+	whole := b.found.AddBackCausalSiblings(record)
 	if len(whole.Siblings) > len(record.Siblings) && len(replica.FromSet(whole).Value) > store.MaxRecordBytes {
 		return record
 	}

@@ -19,7 +19,7 @@ const ownNode = 7
 // sendWrite has one of the calls of a queue write on what a ballot has found, and gives the batch when it is sent.
 func sendWrite(q *keyQueue, c *strongCall, ballot uint64, found vclock.Set) *paxosBatch {
 	b := &paxosBatch{calls: []*strongCall{c}, found: paxos.PrepareResult{Ballot: ballot, Set: found}}
-	b.Ballot, b.pending = ballot, paxos.NewPendingRecord(b.found, ownNode, 0)
+	b.Ballot, b.pending = ballot, paxos.NewBatchRecordBuilder(b.found, ownNode, 0)
 	c.decidedIn, c.out.wrote = b, b.addPendingWrite(paxos.ProposedValue{})
 	b.markWritesSentLocked(q)
 	return b
@@ -78,8 +78,8 @@ func openBatch(decisions ...func() error) *keyQueue {
 	for i, c := range q.calls {
 		c.coord, c.turn = coordinator, run.NewSignal()
 		c.ctx, c.deadline = context.Background(), run.Now().Add(time.Hour)
-		c.decide = func(*paxos.PrepareResult, time.Time) (strongCallDecision, error) {
-			return strongCallDecision{}, decisions[i]()
+		c.decide = func(*paxos.PrepareResult, time.Time) (strongCallIntent, error) {
+			return strongCallIntent{}, decisions[i]()
 		}
 	}
 	// The batch never becomes too old for further calls.
@@ -107,7 +107,7 @@ func TestRefusalEndsOnlyItsOwnCall(t *testing.T) {
 	first, refused, last := q.calls[0], q.calls[1], q.calls[2]
 	require.NoError(t, first.runNextPaxosStep())
 	require.NoError(t, first.runNextPaxosStep())
-	require.Equal(t, errOutcomeUnknown, refused.runInQueue())
+	require.Equal(t, errOutcomeUnknown, refused.enqueueAndRunPaxos())
 	require.Same(t, first, q.active)
 	require.NoError(t, first.runNextPaxosStep())
 	require.Same(t, q.batch, last.decidedIn)
@@ -124,11 +124,11 @@ func TestCallStaysWhileAnotherDecidesForIt(t *testing.T) {
 		t.Error("a call that has left has decided")
 		return nil
 	})
-	q.calls[1].computeWriteOfBlockedCall(q.batch)
+	q.calls[1].chooseWriteForQueuedCall(q.batch)
 
 	gone := q.calls[2]
 	gone.leaveQueue()
-	gone.computeWriteOfBlockedCall(q.batch)
+	gone.chooseWriteForQueuedCall(q.batch)
 }
 
 // TestNextBatchAwaitsEndedCalls: a call that has missed a batch gets the turn when the last call of that batch has left,

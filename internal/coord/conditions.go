@@ -28,7 +28,7 @@ type strongPut struct {
 // putStrong performs a put, delete or Touch (a change of TTL) through Paxos. It returns a ConflictError if the
 // write's condition does not hold, and errs.NotFound if a Touch finds no value.
 func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, error) {
-	deadline, err := c.life.Deadline(ctx)
+	deadline, err := c.life.CallDeadline(ctx)
 	if err != nil {
 		return vclock.Version{}, w.newQuorumFailure().ErrorWithCause(err)
 	}
@@ -39,7 +39,7 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 	call := &put.call
 	call.init(ctx, c, w.Op, w.Key, w.Level, deadline)
 	call.blind = !w.IfAbsent && !w.IfUnchanged
-	call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
+	call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 		return put.decideWrite(f.Set, now), nil
 	}
 	out, err := call.run()
@@ -136,7 +136,7 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 //
 // A failed read is an error only if w is conditional.
 func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) error {
-	if !session.HasSeen(ctx, w.Key) {
+	if !session.HasSeenWriteOfKey(ctx, w.Key) {
 		return nil
 	}
 	_, err := c.GetWithoutCountingRead(ctx, w.Key, Quorum)
@@ -197,7 +197,7 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	return !unseen(newest) && !slices.ContainsFunc(alive, unseen) && set.Contains(v.Max())
 }
 
-func (p *strongPut) decideWrite(set vclock.Set, now time.Time) strongCallDecision {
+func (p *strongPut) decideWrite(set vclock.Set, now time.Time) strongCallIntent {
 	w := &p.write
 	alive := siblings.LiveValues(set, now)
 	if err := checkCondition(w, set, alive); err != nil {
@@ -222,14 +222,14 @@ func (p *strongPut) decideWrite(set vclock.Set, now time.Time) strongCallDecisio
 	case w.KeepTTL && len(alive) > 0:
 		value.Deadline = siblings.LatestExpiryMillis(alive)
 	}
-	return strongCallDecision{write: value}
+	return strongCallIntent{write: value}
 }
 
 // decideToWriteNoValue returns a decision in which the call writes no value and returns callerErr to its caller. If
 // the key's value has expired, the decision also deletes that value, so that a node whose clock is behind cannot
 // still read it.
-func decideToWriteNoValue(set vclock.Set, now time.Time, callerErr error) strongCallDecision {
-	return strongCallDecision{answer: callerErr, expire: siblings.AllExpired(set, now)}
+func decideToWriteNoValue(set vclock.Set, now time.Time, callerErr error) strongCallIntent {
+	return strongCallIntent{answer: callerErr, expire: siblings.AllExpired(set, now)}
 }
 
 // isMergeable reports whether the values are counters, sets or maps of one kind.

@@ -13,10 +13,10 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// An expiryConfirmation counts the owners that agree that one value's TTL has ended. Once a majority agrees, a node
+// An ttlExpiryVotes counts the owners that agree that one value's TTL has ended. Once a majority agrees, a node
 // with a slower clock cannot return the value again. In the bit masks, bit i stands for targets[i].
-type expiryConfirmation struct {
-	index              int // the key's index in the keys passed to ConfirmExpiries
+type ttlExpiryVotes struct {
+	index              int // the key's index in the keys passed to ConfirmTTLsExpired
 	targets            []cluster.Target
 	need               replica.Need
 	confirmed, refused uint64
@@ -25,7 +25,7 @@ type expiryConfirmation struct {
 	answered uint64
 }
 
-func (k *expiryConfirmation) recordAnswer(targetIndex int, status replica.Status) {
+func (k *ttlExpiryVotes) recordAnswer(targetIndex int, status replica.Status) {
 	answered := status == replica.OK || status == replica.Behind || status == replica.Superseded
 	if answered {
 		k.answered |= 1 << targetIndex
@@ -41,18 +41,18 @@ func (k *expiryConfirmation) recordAnswer(targetIndex int, status replica.Status
 }
 
 // isPending reports whether a majority has yet to agree that the value has expired, and still can.
-func (k expiryConfirmation) isPending() bool {
+func (k ttlExpiryVotes) isPending() bool {
 	return !k.need.Met(k.confirmed) && k.need.Possible(k.refused, len(k.targets))
 }
 
-// CanConfirmExpiries reports whether all members run a software version that supports ConfirmExpiries.
-func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBeforeWatermarks }
+// CanConfirmTTLsExpired reports whether all members run a software version that supports ConfirmTTLsExpired.
+func (c *Coordinator) CanConfirmTTLsExpired() bool { return !c.cluster.View().AnyBeforeWatermarks }
 
-// ConfirmExpiries asks the owners, in one round trip, to confirm that recently expired values can never be read
+// ConfirmTTLsExpired asks the owners, in one round trip, to confirm that recently expired values can never be read
 // again (rule: read-expiry). expiredIndexes selects those values in keys and got. The result lists the indexes that
 // no majority has confirmed. attempt counts from 0, and the timeout doubles with each attempt.
-func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []GetResult, expiredIndexes []int, attempt int) (unconfirmed []int) {
-	deadline, ended := c.life.Deadline(ctx)
+func (c *Coordinator) ConfirmTTLsExpired(ctx context.Context, keys []string, got []GetResult, expiredIndexes []int, attempt int) (unconfirmed []int) {
+	deadline, ended := c.life.CallDeadline(ctx)
 	v, err := c.ViewForRead(ctx, Quorum, deadline)
 	if ended != nil || err != nil {
 		return expiredIndexes
@@ -60,7 +60,7 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 	// Check expiry against the time on which the cluster's clocks agree, not this node's clock. Otherwise one fast
 	// clock could make the owners expire values early (rule: agreed-expiry).
 	now := c.cluster.AgreedNowForExpiry().UnixMilli()
-	confirmations := make([]expiryConfirmation, 0, len(expiredIndexes))
+	confirmations := make([]ttlExpiryVotes, 0, len(expiredIndexes))
 	var all ownerBatches
 	for _, i := range expiredIndexes {
 		record := replica.Record{Dot: paxos.FingerprintOfRecord(&got[i].Record), Deadline: siblings.ExpiryMillisOfRecord(&got[i].Record)}
@@ -69,7 +69,7 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 			unconfirmed = append(unconfirmed, i)
 			continue
 		}
-		k := expiryConfirmation{index: i, targets: targets, need: need}
+		k := ttlExpiryVotes{index: i, targets: targets, need: need}
 		for j, t := range targets {
 			if t.Down || all.findOrAdd(t.Node, 0).keyBytes+len(keys[i]) > replica.ManyBytes {
 				k.recordAnswer(j, replica.NotReady)
@@ -81,7 +81,7 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 	}
 	answered := make(chan *ownerBatch, len(all))
 	c.sendOwnerBatches(v, owner.OpConfirmExpiry, all, answered, deadline)
-	awaitExpiryConfirmations(ctx, confirmations, answered, run.Earlier(deadline, run.Now().Add(all.hedgeDelay()<<attempt)))
+	awaitTTLExpiryVotes(ctx, confirmations, answered, run.Earlier(deadline, run.Now().Add(all.hedgeDelay()<<attempt)))
 	for _, k := range confirmations {
 		if !k.need.Met(k.confirmed) {
 			unconfirmed = append(unconfirmed, k.index)
@@ -90,12 +90,12 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 	return unconfirmed
 }
 
-// awaitExpiryConfirmations collects the owners' answers on whether values have expired. It returns when each value
+// awaitTTLExpiryVotes collects the owners' answers on whether values have expired. It returns when each value
 // has a majority or can no longer get one, and at the deadline at the latest.
-func awaitExpiryConfirmations(ctx context.Context, confirmations []expiryConfirmation, answered <-chan *ownerBatch, deadline time.Time) {
+func awaitTTLExpiryVotes(ctx context.Context, confirmations []ttlExpiryVotes, answered <-chan *ownerBatch, deadline time.Time) {
 	began := run.Now()
-	lacksAnswers := func(k expiryConfirmation) bool { return k.isPending() && !k.need.Met(k.answered) }
-	for slices.ContainsFunc(confirmations, expiryConfirmation.isPending) {
+	lacksAnswers := func(k ttlExpiryVotes) bool { return k.isPending() && !k.need.Met(k.answered) }
+	for slices.ContainsFunc(confirmations, ttlExpiryVotes.isPending) {
 		if !slices.ContainsFunc(confirmations, lacksAnswers) {
 			// A majority has answered, but too few agree that the value has expired. Wait only briefly for the
 			// other owners, which may hang. The read can instead delete the value through Paxos, which also keeps

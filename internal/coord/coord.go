@@ -59,11 +59,11 @@ type Coordinator struct {
 	hints   *hints.Hints
 	cfg     Config
 
-	writes           *run.Pool[writeCall]
-	reads            *run.Pool[readCall]
-	watchdog         watchdog
-	backlog          replicationBacklog
-	reproposalBudget reproposalBudget
+	writes               *run.Pool[writeCall]
+	reads                *run.Pool[readCall]
+	watchdog             deadlineWatchdog
+	backlog              replicationBacklog
+	fullDiskRepairBudget fullDiskRepairBudget
 	// forwarded is the worker pool for calls that other nodes have forwarded. These calls wait for the network, so
 	// they must not occupy the workers that serve reads.
 	forwarded *run.Workers
@@ -104,7 +104,7 @@ func (c *Coordinator) ReadCount() uint64 { return c.Counts.Gets.Load() + c.owner
 
 // beginCall returns the current cluster view and the deadline for a new call.
 func (c *Coordinator) beginCall(ctx context.Context) (*cluster.View, time.Time, error) {
-	deadline, err := c.life.Deadline(ctx)
+	deadline, err := c.life.CallDeadline(ctx)
 	if err != nil {
 		return nil, deadline, err
 	}

@@ -16,13 +16,13 @@ const (
 	Packed ResultAllocationMode = true
 )
 
-// A resultCopier copies values out of pooled reply buffers, so that the caller of a multi-key read can keep them.
-type resultCopier struct {
+// A replyValueCopier copies values out of pooled reply buffers, so that the caller of a multi-key read can keep them.
+type replyValueCopier struct {
 	packing ResultAllocationMode
 	values  owner.Arena // never freed, because the caller keeps the values
 }
 
-func (c *resultCopier) copyValue(value []byte) []byte {
+func (c *replyValueCopier) copyValue(value []byte) []byte {
 	if c.packing == Unpacked {
 		return store.CloneValue(value)
 	}

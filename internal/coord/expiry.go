@@ -23,7 +23,7 @@ import (
 // confirmation, the read deletes the value through Paxos (rule: read-expiry).
 
 // HasJustExpired reports whether rec, which has no live value, expired so recently that its value could still
-// reappear. If so, a read at the given level must call ConfirmExpiries or DeleteExpired before it answers.
+// reappear. If so, a read at the given level must call ConfirmTTLsExpired or DeleteExpired before it answers.
 func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record) bool {
 	mayExpire := rec.Causal || rec.Deadline > 0
 	if !mayExpire || level == Strong || !c.store.Place().Strong() || !defences.ReadExpiry {
@@ -40,7 +40,7 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 	// Do not confirm the expiry of a last-writer-wins value that was written without a majority, as at consistency
 	// level One. Such a value is allowed to reappear briefly. If the confirmation failed, the read would delete the
 	// value through Paxos, and could overwrite newer writes that only a minority holds.
-	if !rec.Causal && !rec.Dot.Strong() && paxos.RetryClassOf(rec.Dot) == paxos.LowLevel {
+	if !rec.Causal && !rec.Dot.Strong() && paxos.RetryClassOfWrite(rec.Dot) == paxos.LowLevel {
 		return false
 	}
 	set, _ := rec.Set() // The read has already validated the encoding.
@@ -68,8 +68,8 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 		c.levelNeedsMajority(key, level)
 }
 
-// DeadlineForWorkAfterRead returns the deadline for extra work after a single-key read, such as confirming an expiry.
-func (c *Coordinator) DeadlineForWorkAfterRead(read *GetResult) time.Time {
+// DeadlineForConfirmingExpiry returns the deadline for extra work after a single-key read, such as confirming an expiry.
+func (c *Coordinator) DeadlineForConfirmingExpiry(read *GetResult) time.Time {
 	if read.deadline.IsZero() {
 		return run.Now().Add(c.life.MaxRequest)
 	}
@@ -101,7 +101,7 @@ func (c *Coordinator) levelNeedsMajority(key string, level Level) bool {
 // DeleteExpired deletes through Paxos the expired value that a read found, and returns the key's resulting record.
 // It keeps the value if a concurrent write has replaced it or extended its TTL.
 func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetResult) (GetResult, error) {
-	deadline, err := c.life.Deadline(ctx)
+	deadline, err := c.life.CallDeadline(ctx)
 	if err != nil {
 		f := QuorumFailure{Op: OpGet, Key: key, Level: Quorum}
 		return GetResult{}, f.ErrorWithCause(err)
@@ -116,7 +116,7 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 		// If a later write replaces the key, it does not matter whether this delete took effect first. Report
 		// success in that case, instead of an unknown outcome.
 		call.blind = true
-		call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
+		call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 			return decideToDeleteIfExpired(f, now), nil
 		}
 		return call
@@ -137,10 +137,10 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 // The exception is a CRDT that is still stored next to the siblings that a Paxos write merged into it
 // (rule: replace-when-chosen). Deleting only the CRDT could make those siblings visible again, so the delete overwrites
 // the whole record.
-func decideToDeleteIfExpired(prepared *paxos.PrepareResult, now time.Time) strongCallDecision {
+func decideToDeleteIfExpired(prepared *paxos.PrepareResult, now time.Time) strongCallIntent {
 	d := decideToWriteNoValue(prepared.Set, now, nil)
-	if d.expire && !prepared.IsPlain() && !siblings.HasMergedSiblings(prepared.Set) {
-		return strongCallDecision{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
+	if d.expire && !prepared.IsPlain() && !siblings.HasSiblingsMergedByPaxos(prepared.Set) {
+		return strongCallIntent{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
 	}
 	return d
 }

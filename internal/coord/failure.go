@@ -207,19 +207,19 @@ func (e *ConflictError) Error() string { return errs.Conflict.Error() }
 // Unwrap returns errs.Conflict.
 func (e *ConflictError) Unwrap() error { return errs.Conflict }
 
-// A refusalError means that a node declined to coordinate a call and stored nothing. It is safe to try another
+// A refusedToCoordinateError means that a node declined to coordinate a call and stored nothing. It is safe to try another
 // node.
-type refusalError struct{ error }
+type refusedToCoordinateError struct{ error }
 
-func (r refusalError) Unwrap() error { return r.error }
+func (r refusedToCoordinateError) Unwrap() error { return r.error }
 
-// asRefusal wraps err in a refusalError, which lets the caller try another node. It returns timeouts and
+// asRefusalToCoordinate wraps err in a refusedToCoordinateError, which lets the caller try another node. It returns timeouts and
 // cancellations unchanged.
-func asRefusal(err error) error {
+func asRefusalToCoordinate(err error) error {
 	if errs.IsAny(err, errs.Timeout, context.Canceled) {
 		return err
 	}
-	return refusalError{err}
+	return refusedToCoordinateError{err}
 }
 
 // failureKind returns the Kind of err if it is a QuorumFailure, and otherwise err.

@@ -39,11 +39,11 @@ func (c *Coordinator) mustForwardWrites() bool {
 // forwardOnClockSkew asks another member to coordinate a last-writer-wins write or, with OpGet, a read. It prefers
 // members in this data centre, and among them the key's owners. At the consistency levels LocalOne and LocalQuorum,
 // it never asks another data centre.
-func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versionedResult, error) {
+func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (recordAndVersion, error) {
 	f := w.newQuorumFailure()
 	v, deadline, err := c.beginCall(ctx)
 	if err != nil {
-		return versionedResult{}, f.ErrorWithCause(err)
+		return recordAndVersion{}, f.ErrorWithCause(err)
 	}
 	order := slices.Clone(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key))))
 	for i := range int32(len(v.Nodes)) {
@@ -74,7 +74,7 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versione
 // that seem to hang are therefore tried last (rule: one-coordinator).
 func (c *Coordinator) tryCoordinatorsInTurn(
 	ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *QuorumFailure, deadline time.Time,
-) (out versionedResult, epoch uint64, err error) {
+) (out recordAndVersion, epoch uint64, err error) {
 	f.Replicas = nil
 	for i, n := 0, len(candidates); i < len(candidates); i++ {
 		t := candidates[i]
@@ -91,22 +91,22 @@ func (c *Coordinator) tryCoordinatorsInTurn(
 		skip := i >= n && !w.Causal && c.cluster.ProbeTimesOut(ctx, t.Node)
 		switch {
 		case t.Down:
-			err = refusalError{errs.Down}
+			err = refusedToCoordinateError{errs.Down}
 		case skip:
-			err = refusalError{errs.NoAnswer}
+			err = refusedToCoordinateError{errs.NoAnswer}
 		case t.Local():
 			out, err = c.coordinateCausalWrite(ctx, v, w, deadline)
 		default:
 			out, err = c.forwardToMember(ctx, v, t.Node, w, &epoch, deadline)
 		}
-		no, isRefusal := err.(refusalError)
+		no, isRefusal := err.(refusedToCoordinateError)
 		staysAnyway := w.Causal && !t.Down && !defences.NextOwner
 		if !isRefusal || staysAnyway {
 			return out, epoch, err
 		}
 		f.Replicas = append(f.Replicas, ReplicaError{Node: t.ID, Err: no.error, Took: run.Since(began)})
 	}
-	return versionedResult{}, epoch, errAllRefused
+	return recordAndVersion{}, epoch, errAllRefused
 }
 
 // toForwardRequest converts w to a message. parseForwardedWrite is the inverse.
@@ -136,19 +136,19 @@ func (w *Write) toForwardRequest() *replica.ForwardRequest {
 // forwardToMember asks another member to coordinate w, and raises *epoch to the epoch in the reply.
 func (c *Coordinator) forwardToMember(
 	ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time,
-) (versionedResult, error) {
+) (recordAndVersion, error) {
 	f := w.newQuorumFailure()
 	q := w.toForwardRequest()
 	q.To = to.UID
 	q.Epoch = v.Number
-	q.Stamp = c.store.Clock.StampForMessage()
+	q.Stamp = c.store.Clock.CurrentNonzeroTimestamp()
 	if w.Expires != 0 {
 		// The message carries only a TTL, so convert the absolute expiry.
 		q.TTL = max(time.UnixMilli(w.Expires).Sub(c.cluster.AgreedNowForExpiry()), 1)
 	}
 	head, err := q.AppendHead(nil)
 	if err != nil {
-		return versionedResult{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
+		return recordAndVersion{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
 	}
 	c.Counts.Forwards.Add(1)
 	defer c.owner.Waits.RecordIfLong(w.Key, activity.WaitingForCoordinator(to.ID), run.Now())
@@ -167,28 +167,28 @@ func (c *Coordinator) forwardToMember(
 	case err != nil, mustEnd:
 		f.Unknown = !f.isRead()
 		f.Replicas = []ReplicaError{{Node: to.ID, Err: cmp.Or(a.Err, errs.NoAnswer)}}
-		return versionedResult{}, f.ErrorWithCause(cmp.Or(err, a.Err))
+		return recordAndVersion{}, f.ErrorWithCause(cmp.Or(err, a.Err))
 	case a.Err == errs.Timeout:
 		// The deadline passed before the call was sent.
-		return versionedResult{}, f.ErrorWithCause(a.Err)
+		return recordAndVersion{}, f.ErrorWithCause(a.Err)
 	case a.Err != nil:
-		return versionedResult{}, refusalError{a.Err}
+		return recordAndVersion{}, refusedToCoordinateError{a.Err}
 	}
 	p, err := replica.DecodeForwardReply(a.Body)
 	f.Unknown = !f.isRead() && (err != nil || p.Unknown)
 	if err != nil {
-		return versionedResult{}, f.ErrorWithCause(err)
+		return recordAndVersion{}, f.ErrorWithCause(err)
 	}
 	// Advance the local clock past the record. If its timestamp is too far ahead, ignore the error: the record is
 	// only returned to the caller, not stored here.
 	_ = c.store.Clock.ObserveRecord(&p.Held)
 	if p.Fault != replica.NoFault {
-		return versionedResult{}, errorFromForwardReply(&p, &f, to.ID)
+		return recordAndVersion{}, errorFromForwardReply(&p, &f, to.ID)
 	}
 	if !f.isRead() {
 		to.Health.MarkHealthyAfterWrite()
 	}
-	return versionedResult{p.Version, GetResult{Record: p.Held, horizon: p.Dot.Stamp}}, nil
+	return recordAndVersion{p.Version, GetResult{Record: p.Held, horizon: p.Dot.Stamp}}, nil
 }
 
 // awaitForwardedWrite waits for the answer to a forwarded write. If the member hangs, it calls onHang, if not nil,
@@ -240,7 +240,7 @@ func errorFromForwardReply(p *replica.ForwardReply, f *QuorumFailure, node strin
 	case f.Unknown, errs.IsAny(kind, errs.TooManySiblings, errs.Invalid, errs.WrongType, errs.Overflow, errs.ValueTooLarge):
 		return f.ErrorWithCause(told)
 	}
-	return refusalError{told}
+	return refusedToCoordinateError{told}
 }
 
 // MaxForwarded limits the calls that this node coordinates for others at a time.
@@ -274,7 +274,7 @@ func (c *Coordinator) serveForwardedCall(r cluster.Request) {
 	w.from = r.From
 	var v *cluster.View
 	if w.Causal {
-		v = r.AdmitKey(err, &q.Request)
+		v = r.AdmitIfKeyOwned(err, &q.Request)
 	} else {
 		v = r.Admit(err, q.To, q.Epoch, q.Stamp)
 	}
@@ -285,7 +285,7 @@ func (c *Coordinator) serveForwardedCall(r cluster.Request) {
 		r.ReplyWithStatus(replica.NotReady)
 	case c.cluster.CheckCanIssueTimestamps() != nil, c.store.Clock.ObserveRecord(&q.Base) != nil:
 		r.ReplyWithStatus(replica.ClockSkew)
-	case q.Stamp != 0 && c.cluster.CountIfExpired(r.Deadline):
+	case q.Stamp != 0 && c.cluster.CountRequestIfExpired(r.Deadline):
 		r.ReplyWithStatus(replica.Overloaded)
 	default:
 		started := c.forwarded.TryGo(func() { c.coordinateForwardedCall(r, v, &w) })
@@ -314,7 +314,7 @@ func (c *Coordinator) coordinateForwardedCall(r cluster.Request, v *cluster.View
 	defer c.life.Calls.Leave()
 	c.Counts.ServedForwards.Add(1)
 	began := run.Now()
-	var out versionedResult
+	var out recordAndVersion
 	var err error
 	if w.Causal {
 		out, err = c.coordinateCausalWrite(c.life.Context(), v, w, r.Deadline)
@@ -333,7 +333,7 @@ func (c *Coordinator) coordinateForwardedCall(r cluster.Request, v *cluster.View
 	c.replyToForwardedCall(r, out, err)
 }
 
-func (c *Coordinator) replyToForwardedCall(r cluster.Request, out versionedResult, err error) {
+func (c *Coordinator) replyToForwardedCall(r cluster.Request, out recordAndVersion, err error) {
 	p := replica.ForwardReply{Reply: c.store.ReplyHeader(replica.OK), Version: out.version, Held: out.Record}
 	if !out.GetResult.Found() {
 		// Send the tombstone GC horizon only for an absent key. Nodes of older releases treat any reply with this
@@ -345,7 +345,7 @@ func (c *Coordinator) replyToForwardedCall(r cluster.Request, out versionedResul
 		p.Text = err.Error()
 	}
 	switch e := err.(type) {
-	case nil, refusalError:
+	case nil, refusedToCoordinateError:
 	case *ConflictError:
 		p.Fault = replica.FaultConflict
 		p.Text = ""

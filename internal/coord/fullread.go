@@ -28,10 +28,10 @@ type refusedReadRepair struct {
 	exclusionFailed bool
 }
 
-// trySkipHolders is called when read repair has failed to copy a record. It makes the next read attempt skip the
+// trySkipOwnersWithNewestRecord is called when read repair has failed to copy a record. It makes the next read attempt skip the
 // owners that hold the record, and reports whether such an attempt is possible. The skipping is safe: if a quorum
 // has stored the record, any other quorum will find it too.
-func (l *refusedReadRepair) trySkipHolders(targets []cluster.Target, need replica.Need, holderMask uint64) (canRetry bool) {
+func (l *refusedReadRepair) trySkipOwnersWithNewestRecord(targets []cluster.Target, need replica.Need, holderMask uint64) (canRetry bool) {
 	known := maskOfUIDs(targets, l.holders)
 	l.holders = uidsOf(targets, known|holderMask)
 	someAreNew := holderMask&^known != 0
@@ -42,17 +42,17 @@ func (l *refusedReadRepair) trySkipHolders(targets []cluster.Target, need replic
 	return false
 }
 
-// A fullDiskOwnerExclusion lets a read retry once without the owners whose disks are full. Those owners reject
+// A retryWithoutFullDisks lets a read retry once without the owners whose disks are full. Those owners reject
 // writes and so become stale, while the others usually agree. Asking only the others avoids a read repair and its
 // disk sync.
-type fullDiskOwnerExclusion struct {
+type retryWithoutFullDisks struct {
 	full  ownerUIDs // the owners with full disks that the read's next attempt skips, or nil
 	taken bool
 }
 
 // trySkipFullOwners makes the read's next attempt skip the owners with full disks, and reports whether it did.
 // It does so only if a full owner is stale and the remaining owners can form a quorum.
-func (d *fullDiskOwnerExclusion) trySkipFullOwners(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
+func (d *retryWithoutFullDisks) trySkipFullOwners(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
 	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
 	if d.taken || full&^holderMask == 0 || !need.Possible(full|unresponsiveTargetMask(targets, need), len(targets)) {
 		return false
@@ -64,7 +64,7 @@ func (d *fullDiskOwnerExclusion) trySkipFullOwners(targets []cluster.Target, nee
 
 // stopSkippingFullOwners makes the read ask owners with full disks again, and reports whether the attempt that just ended
 // skipped them. It must be called after each attempt.
-func (d *fullDiskOwnerExclusion) stopSkippingFullOwners() (wereSkipped bool) {
+func (d *retryWithoutFullDisks) stopSkippingFullOwners() (wereSkipped bool) {
 	was := d.full != nil
 	d.full = nil
 	return was
@@ -84,8 +84,8 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *QuorumFailure, out *readResul
 	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {
 		return stepFail, refusal
 	}
-	limit := minReproposalBytes + min(int64(c.store.Engine().Metrics().HotBytes)/reproposalBudgetDivisor, maxExtraReproposalBytes)
-	allowed := c.reproposalBudget.trySpend(c.cluster.View().FullSince, int64(len(f.Key)+len(out.Value)+reproposalOverheadBytes), limit)
+	limit := minFullDiskRepairBytes + min(int64(c.store.Engine().Metrics().HotBytes)/fullDiskRepairBudgetDivisor, maxExtraFullDiskRepairBytes)
+	allowed := c.fullDiskRepairBudget.trySpend(c.cluster.View().FullSince, int64(len(f.Key)+len(out.Value)+fullDiskRepairOverheadBytes), limit)
 	if !allowed {
 		return stepFail, refusal
 	}
@@ -96,25 +96,25 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *QuorumFailure, out *readResul
 }
 
 const (
-	// minReproposalBytes is the minimum budget for read repairs on full disks. Such repairs go through Paxos, which
+	// minFullDiskRepairBytes is the minimum budget for read repairs on full disks. Such repairs go through Paxos, which
 	// may use the space reserved for deletes (about 5% of the engine's table size). The budget keeps them from
 	// using up that space.
-	minReproposalBytes = 128 << 10
-	// reproposalBudgetDivisor lets larger nodes do more read repair on full disks: one extra byte for this many
+	minFullDiskRepairBytes = 128 << 10
+	// fullDiskRepairBudgetDivisor lets larger nodes do more read repair on full disks: one extra byte for this many
 	// stored bytes.
-	reproposalBudgetDivisor = 256
-	// maxExtraReproposalBytes limits how far the budget for read repairs on full disks grows with the node's stored
+	fullDiskRepairBudgetDivisor = 256
+	// maxExtraFullDiskRepairBytes limits how far the budget for read repairs on full disks grows with the node's stored
 	// bytes.
-	maxExtraReproposalBytes = 32 << 20
-	// reproposalOverheadBytes estimates the disk space that a re-proposed record takes in addition to its key and
+	maxExtraFullDiskRepairBytes = 32 << 20
+	// fullDiskRepairOverheadBytes estimates the disk space that a re-proposed record takes in addition to its key and
 	// value.
-	reproposalOverheadBytes = 100
+	fullDiskRepairOverheadBytes = 100
 )
 
 // If full disks refuse a read repair, the read writes the record through Paxos instead, using the space reserved
-// for deletes. A reproposalBudget limits those bytes. With one owner down, reads would otherwise copy everything
+// for deletes. A fullDiskRepairBudget limits those bytes. With one owner down, reads would otherwise copy everything
 // that a full owner has missed, and leave no room for deletes.
-type reproposalBudget struct {
+type fullDiskRepairBudget struct {
 	sync.Mutex
 	fullSince time.Time // when the cluster last went from no full disk to at least one
 	bytes     int64
@@ -122,7 +122,7 @@ type reproposalBudget struct {
 
 // trySpend counts the bytes of one read repair on a full disk. It returns false if earlier repairs have already
 // reached limit. The count restarts when fullSince changes, which means that all disks had space again in between.
-func (r *reproposalBudget) trySpend(fullSince time.Time, bytes, limit int64) bool {
+func (r *fullDiskRepairBudget) trySpend(fullSince time.Time, bytes, limit int64) bool {
 	r.Lock()
 	defer r.Unlock()
 	if !fullSince.Equal(r.fullSince) {

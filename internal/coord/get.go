@@ -123,7 +123,7 @@ func (c *Coordinator) GetFromOwner(
 func (c *Coordinator) get(ctx context.Context, key string, level Level) (GetResult, error) {
 	if c.mustForwardReads() {
 		// The error is ignored because forwardOnClockSkew reports an expired context too.
-		deadline, _ := c.life.Deadline(ctx)
+		deadline, _ := c.life.CallDeadline(ctx)
 		out, err := c.forwardOnClockSkew(ctx, Write{Op: OpGet, Key: key, Options: Options{Level: level}})
 		out.GetResult.deadline = deadline
 		return out.GetResult, err
@@ -146,7 +146,7 @@ type readRetryState struct {
 	lastOverwritten vclock.Dot
 	search          uncontestedQuorumSearchState
 	unrepairable    refusedReadRepair
-	bypass          fullDiskOwnerExclusion
+	bypass          retryWithoutFullDisks
 }
 
 // coordinateRead coordinates a read on this node.
@@ -173,7 +173,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readRetryState, star
 	c.store.Prefetch(token)
 	f := &r.failure
 	var err error
-	r.deadline, err = c.life.DeadlineAt(ctx, start)
+	r.deadline, err = c.life.CallDeadlineAt(ctx, start)
 	var targetBuf targetBuffer
 	for attempt := 0; attempt < MaxAttempts+r.polls+r.overwritten; attempt++ {
 		var v *cluster.View
@@ -212,11 +212,11 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readRetryState, star
 		}
 		out := r.askOwners(ctx, call, v, targets, need, start)
 		var step readStep
-		step, err = c.beginNextReadStep(ctx, r, v, targets, need, &out)
+		step, err = c.handleReadAttemptResult(ctx, r, v, targets, need, &out)
 		switch {
 		case err == nil && step == stepAnswer:
 			if invariants.Enabled {
-				assertFullRecord(key, &out.GetResult)
+				assertRecordIsNotDigest(key, &out.GetResult)
 			}
 			return out.GetResult, nil
 		case err == nil && step == stepBallot:
@@ -250,15 +250,15 @@ func (r *readRetryState) askOwners(
 		// This attempt skips some owners, in the hope that the rest agree and no Paxos round or read repair is
 		// needed. That is only an optimization, so use a short timeout in case an owner hangs.
 		call.optional = true
-		until = run.Earlier(until, run.Now().Add(alternateQuorumTimeout(targets, need, r.deadline)))
+		until = run.Earlier(until, run.Now().Add(timeoutForAskingOtherOwners(targets, need, r.deadline)))
 	}
 	digests := !r.noDigests && len(targets) <= replica.MaxDigests
 	return call.read(ctx, v, targets, need, digests, &r.failure, start, until)
 }
 
-// beginNextReadStep examines the result of one read attempt, and decides whether to return it, read again, run
+// handleReadAttemptResult examines the result of one read attempt, and decides whether to return it, read again, run
 // Paxos or fail. It also performs any read repair or wait that must come first.
-func (c *Coordinator) beginNextReadStep(
+func (c *Coordinator) handleReadAttemptResult(
 	ctx context.Context, r *readRetryState, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult,
 ) (readStep, error) {
 	f := &r.failure
@@ -294,7 +294,7 @@ func (c *Coordinator) beginNextReadStep(
 		case again:
 			step = stepRetry
 		case err != nil && isReadRepairRefused(err, f):
-			avoided := r.unrepairable.trySkipHolders(targets, need, out.holders)
+			avoided := r.unrepairable.trySkipOwnersWithNewestRecord(targets, need, out.holders)
 			if avoided {
 				return stepRetry, nil
 			}
@@ -384,13 +384,13 @@ func (r *readRetryState) pauseBeforeReread(ctx context.Context, stopTryingOtherO
 	return run.Pause(ctx, time.Millisecond<<(r.polls-3))
 }
 
-// summarizeReadAttempt condenses the owners' answers into a readSummary, from which the read chooses its next step.
+// summarizeReadAttempt condenses the owners' answers into a readAttemptSummary, from which the read chooses its next step.
 // If the value that was found may already have been deleted, it adds the owners that returned the value to
 // r.disputedHolders.
 func (c *Coordinator) summarizeReadAttempt(
 	r *readRetryState, targets []cluster.Target, need, holders replica.Need, out *readResult,
-) (facts readSummary, err error) {
-	facts = readSummary{
+) (facts readAttemptSummary, err error) {
+	facts = readAttemptSummary{
 		strong:           r.failure.Level == Strong,
 		lacksMemory:      out.neededMemory > 0,
 		levelMet:         out.Verdict == replica.Done,

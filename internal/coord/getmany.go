@@ -129,7 +129,7 @@ func (k *keyReadState) needsNoRepair() bool {
 }
 
 // copyTo stores the key's record in got. needsNoRepair must be true.
-func (k *keyReadState) copyTo(got *GetResult, c *resultCopier) {
+func (k *keyReadState) copyTo(got *GetResult, c *replyValueCopier) {
 	if !k.record.Found() {
 		return
 	}
@@ -173,7 +173,7 @@ func (g *multiKeyRead) addToNextOwnerBatch(readIndex int, batches *ownerBatches,
 func (c *Coordinator) getBatched(
 	ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []GetResult,
 ) (retryIndividually []int) {
-	deadline, ended := c.life.Deadline(ctx)
+	deadline, ended := c.life.CallDeadline(ctx)
 	v, err := c.ViewForRead(ctx, level, deadline)
 	if ended != nil || err != nil {
 		return keyIndexes
@@ -211,7 +211,7 @@ func (c *Coordinator) getBatched(
 		_ = room.Of(ctx).Wait(ctx, deadline, neededMemory)
 		return keyIndexes
 	}
-	copies := resultCopier{packing: packing}
+	copies := replyValueCopier{packing: packing}
 	for n := range g.reads {
 		if k := &g.reads[n]; k.needsNoRepair() {
 			k.copyTo(&got[k.index], &copies)

@@ -27,7 +27,7 @@ import (
 // key's record right after the change.
 func (c *Coordinator) Mutate(ctx context.Context, w *Write) (result replica.Record, err error) {
 	c.Counts.Updates.Add(1)
-	deadline, err := c.life.Deadline(ctx)
+	deadline, err := c.life.CallDeadline(ctx)
 	if err == nil {
 		result, err = c.mutate(ctx, w, deadline)
 	} else {
@@ -48,7 +48,7 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 	// minority holds, through its session or by reading at a consistency level such as All. Paxos could miss that
 	// write, so read the key first and let read repair copy the write to a majority.
 	readsMore := c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1
-	if !proposes || session.HasSeen(ctx, w.Key) || readsMore {
+	if !proposes || session.HasSeenWriteOfKey(ctx, w.Key) || readsMore {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline)
 		defer cancel()
@@ -73,24 +73,24 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.ReturnsValue
 	change := strongMutation{Mutation: w.Mutation}
-	call.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
+	call.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 		return change.reassignWriteIDOrFail(call, f, now)
 	}
 	defer change.value.release()
 	// Copy the fields, so that the closure does not capture w and force it onto the heap.
 	strictType := w.StrictType
 	skipOtherValues := w.SkipOtherValues
-	call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
+	call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 		if skipOtherValues {
 			if alive := siblings.LiveValues(f.Set, now); len(alive) > 0 && !isMergeable(alive) {
-				return strongCallDecision{}, nil
+				return strongCallIntent{}, nil
 			}
 		}
 		own := Write{Key: call.failure.Key, Mutation: change.Mutation, StrictType: strictType}
 		memory := change.value.bufferForSize(totalValueBytes(f.Siblings))
 		next, err := c.buildMutatedSibling((*memory)[:0], &own, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 			if above > lastUsableStamp {
-				return vclock.Dot{}, nil, errs.FromCRDT(own.Key, crdt.ErrMalformed)
+				return vclock.Dot{}, nil, errs.FromCRDTError(own.Key, crdt.ErrMalformed)
 			}
 			return change.issueWriteID(f, above), nil, nil
 		})
@@ -99,14 +99,14 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		removesNothing := next.Tombstone && !siblings.AllExpired(f.Set, now)
 		switch {
 		case err != nil, removesNothing:
-			return strongCallDecision{answer: err}, nil
-		case next.Tombstone && siblings.HasMergedSiblings(f.Set):
+			return strongCallIntent{answer: err}, nil
+		case next.Tombstone && siblings.HasSiblingsMergedByPaxos(f.Set):
 			return decideToDeleteIfExpired(f, now), nil
 		}
 		*memory = next.Value
 		next.Dot = vclock.Dot{}
 		call.value = paxos.ProposedValue{Sibling: next, Causal: true}
-		return strongCallDecision{write: &call.value}, nil
+		return strongCallIntent{write: &call.value}, nil
 	}
 	out, err := call.run()
 	if err == nil && out.answer != nil {
@@ -143,7 +143,7 @@ func (c *Coordinator) mutateCausal(ctx context.Context, original *Write) (replic
 	if set, err := w.priorRead.Set(); err == nil && w.StrictType && holdsEmptyPlainValue(set, c.cluster.AgreedNowForExpiry()) {
 		// With StrictType, an empty value is a type error instead of an absent key. Check that here, because the
 		// option is not forwarded to the owner that applies the mutation.
-		return replica.Record{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
+		return replica.Record{}, errs.FromCRDTError(w.Key, crdt.ErrMalformed)
 	}
 	out, err := c.routeCausalWrite(ctx, &w)
 	if err == nil {
@@ -266,7 +266,7 @@ func assignNewDotToMutation(w *Write, set vclock.Set, now time.Time, newDot dotI
 // remembers which items were removed.
 func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
 	if w.StrictType && holdsEmptyPlainValue(set, now) {
-		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
+		return vclock.Sibling{}, errs.FromCRDTError(w.Key, crdt.ErrMalformed)
 	}
 	m := w.Mutation
 	alive := siblings.LiveValues(set, now)
@@ -291,7 +291,7 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 	// Merging siblings can push a value over the size limit. Allow changes to such a value as long as they do not
 	// make it larger.
 	n := len(next.Value)
-	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > mergedValueBytes(alive)
+	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > mergedValueSize(alive)
 	if growsBeyondLimit || n > store.MaxValueBytes {
 		return vclock.Sibling{}, wording.Errorf("%w: a %v of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d",
 			errs.ValueTooLarge, m.Kind, n, c.cfg.MaxValueBytes)
@@ -321,7 +321,7 @@ func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.His
 	}
 	before, err := siblings.MergeCRDTs(alive)
 	if err != nil {
-		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
+		return vclock.Sibling{}, errs.FromCRDTError(w.Key, err)
 	}
 	dot, ended, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
 	if err != nil {
@@ -329,9 +329,9 @@ func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.His
 	}
 	after, err := before.See(seen).TakeOver(*w.Mutation, dot, ended)
 	if err != nil {
-		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
+		return vclock.Sibling{}, errs.FromCRDTError(w.Key, err)
 	}
-	mayEmpty := !addsItem(w.Mutation)
+	mayEmpty := !addsCRDTItem(w.Mutation)
 	return vclock.Sibling{Dot: dot, Value: after.Append(dst), Tombstone: mayEmpty && siblings.IsEmptyCollection(after)}, nil
 }
 
@@ -344,9 +344,9 @@ func applyToEncodedSet(dst []byte, w *Write, before crdt.EncodedSet, seen vclock
 	before = before.See(seen)
 	value, err := before.AppendApplied(dst, *w.Mutation, dot)
 	if err != nil {
-		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
+		return vclock.Sibling{}, errs.FromCRDTError(w.Key, err)
 	}
-	isEmpty := !addsItem(w.Mutation) && isEmptySet(value[len(dst):], before.Context(), dot)
+	isEmpty := !addsCRDTItem(w.Mutation) && isEmptySet(value[len(dst):], before.Context(), dot)
 	return vclock.Sibling{Dot: dot, Value: value, Tombstone: isEmpty}, nil
 }
 
@@ -359,7 +359,7 @@ func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, see
 	}
 	value, err := before.See(seen).AppendApplied(dst, *w.Mutation, dot, ended)
 	if err != nil {
-		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
+		return vclock.Sibling{}, errs.FromCRDTError(w.Key, err)
 	}
 	return vclock.Sibling{Dot: dot, Value: value}, nil
 }
@@ -387,13 +387,13 @@ func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vcl
 		counter, err = counter.See(seen).Apply(*w.Mutation, dot)
 	}
 	if err != nil {
-		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
+		return vclock.Sibling{}, errs.FromCRDTError(w.Key, err)
 	}
 	return vclock.Sibling{Dot: dot, Value: counter.Append(dst)}, nil
 }
 
-// mergedValueBytes returns the encoded size in bytes of the merge of values, which must be CRDTs of one kind.
-func mergedValueBytes(values []vclock.Sibling) int {
+// mergedValueSize returns the encoded size in bytes of the merge of values, which must be CRDTs of one kind.
+func mergedValueSize(values []vclock.Sibling) int {
 	state, _ := siblings.MergeCRDTs(values)
 	return len(state.Append(nil))
 }

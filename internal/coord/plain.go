@@ -60,14 +60,14 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			return none, f.ErrorWithCause(err)
 		}
 		if w.state == paxos.Inquiring {
-			step, failed := c.chooseWriteStepByReading(ctx, w, &f)
+			step, failed := c.readBackAndChooseNextStep(ctx, w, &f)
 			if failed != nil {
 				return none, failed
 			}
 			if step.IsFinal() {
 				return c.finishPlainWrite(ctx, w, step, &f, deadline)
 			}
-			c.applyWriteStep(w, step)
+			c.advancePlainWriteState(w, step)
 		}
 
 		out, failed := c.sendPlainWrite(ctx, v, w, &f, deadline)
@@ -118,7 +118,7 @@ func (c *Coordinator) sendPlainWrite(
 		// acknowledgement. Turn that off, because this attempt needs those replies to learn whether readers could
 		// have seen the write.
 		heard = 0
-	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
+	case paxos.RetryClassOfWrite(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
 	}
 	call.earlierResponders = heard
@@ -156,14 +156,14 @@ func (c *Coordinator) chooseNextWriteStep(w *Write, out *writeResult, epoch uint
 	case paxos.WriteInquire:
 		w.metBallot = w.metBallot || out.preempted || out.higherBallotPromised
 	}
-	c.applyWriteStep(w, step)
+	c.advancePlainWriteState(w, step)
 	return step
 }
 
-// chooseWriteStepByReading reads the key to learn whether w took effect. It is used after w has conflicted with a
+// readBackAndChooseNextStep reads the key to learn whether w took effect. It is used after w has conflicted with a
 // Paxos ballot or received too few answers. Simply retrying could apply w twice. For example, repeating the delete
 // of a lock key could remove the lock of the next holder.
-func (c *Coordinator) chooseWriteStepByReading(ctx context.Context, w *Write, f *QuorumFailure) (paxos.WriteStep, error) {
+func (c *Coordinator) readBackAndChooseNextStep(ctx context.Context, w *Write, f *QuorumFailure) (paxos.WriteStep, error) {
 	f.Unknown = true
 	got, err := c.GetWithoutCountingRead(ctx, w.Key, Quorum)
 	if err != nil {
@@ -193,8 +193,8 @@ func (w *plainWrite) summarizeAttempts() paxos.WriteAttemptSummary {
 	return facts
 }
 
-// applyWriteStep advances the state machine of the last-writer-wins write w by the given step.
-func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
+// advancePlainWriteState advances the state machine of the last-writer-wins write w by the given step.
+func (c *Coordinator) advancePlainWriteState(w *Write, step paxos.WriteStep) {
 	switch step {
 	case paxos.WriteResend, paxos.WriteRestamp:
 		w.state = paxos.Sending
@@ -234,8 +234,8 @@ func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Quor
 	call.failure.Unknown = f.Unknown
 	call.above = w.held.Max().Stamp
 	call.blind = true
-	call.decide = func(*paxos.PrepareResult, time.Time) (strongCallDecision, error) {
-		return strongCallDecision{write: &value}, nil
+	call.decide = func(*paxos.PrepareResult, time.Time) (strongCallIntent, error) {
+		return strongCallIntent{write: &value}, nil
 	}
 	out, err := call.run()
 	if err != nil {
@@ -253,7 +253,7 @@ func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vcl
 // A write needs a higher timestamp than every write that completed before the call began. Quorums overlap, so the
 // answers of any quorum reveal those writes. A timestamp that is chosen after a quorum has answered is therefore
 // high enough.
-func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.RetryClass {
+func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.WriteRetryClass {
 	switch {
 	case !needsMajority:
 		return paxos.LowLevel
@@ -264,7 +264,7 @@ func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.RetryClass {
 }
 
 // assignTimestampOnce gives a last-writer-wins write its timestamp, unless it already has one (rule: one-dot).
-func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class paxos.RetryClass, deadline time.Time) error {
+func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class paxos.WriteRetryClass, deadline time.Time) error {
 	if w.sent.Found() {
 		return nil
 	}

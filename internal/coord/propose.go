@@ -17,9 +17,9 @@ import (
 
 var errOutcomeUnknown = errors.New("another kind of write has replaced it on its way")
 
-// A strongCallDecision is what a call wants to do with the record that the Paxos prepare found. The zero value changes
+// A strongCallIntent is what a call wants to do with the record that the Paxos prepare found. The zero value changes
 // nothing, and only makes sure that Paxos has chosen that record.
-type strongCallDecision struct {
+type strongCallIntent struct {
 	// write, if not nil, is the new value to propose. It replaces all values that the Paxos prepare found.
 	write *paxos.ProposedValue
 	// renew, if not nil, is the key's CRDT value with new dots (write IDs) for the items that this call added. It
@@ -52,10 +52,10 @@ type strongCall struct {
 	// ballot until a write has taken effect. An error ends the call immediately, with an unknown outcome if a write was
 	// already sent. decide must not return errPossiblyPurged, which is reserved for restarting the call. It
 	// may keep the values in f, but not the pointer, because that memory is reused.
-	decide func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error)
+	decide func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error)
 	// onAlreadyApplied, if not nil, runs instead of decide when a retry finds that the call's earlier write took
 	// effect.
-	onAlreadyApplied func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error)
+	onAlreadyApplied func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error)
 	// runsFunction is set if the call runs the user's Update function, which may block. If it is not set, the
 	// callbacks decide and onAlreadyApplied must not block, and may run on another call's goroutine.
 	runsFunction bool
@@ -162,7 +162,7 @@ func (c *strongCall) run() (callOutcome, error) {
 	if err := c.checkEnoughOwnersUp(); err != nil {
 		return callOutcome{}, err
 	}
-	if err := c.runInQueue(); err != nil {
+	if err := c.enqueueAndRunPaxos(); err != nil {
 		return callOutcome{}, err
 	}
 	if c.out.answer != nil {
@@ -185,9 +185,9 @@ func (c *strongCall) checkEnoughOwnersUp() error {
 	return err
 }
 
-// runInQueue adds the call to its key's queue and blocks until the call is complete. Meanwhile the queued calls
+// enqueueAndRunPaxos adds the call to its key's queue and blocks until the call is complete. Meanwhile the queued calls
 // take turns running the Paxos steps for the whole queue.
-func (c *strongCall) runInQueue() error {
+func (c *strongCall) enqueueAndRunPaxos() error {
 	defer c.leaveAndRecycleQueue() // deferred, because the user's Update function may panic
 	for {
 		ended, err := c.awaitTurn()
@@ -205,12 +205,12 @@ func (c *strongCall) runInQueue() error {
 
 // decideUnlessAlreadyApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
 // attempt of the call took effect, it records that write in c.out instead of repeating it (rule: receipts).
-func (c *strongCall) decideUnlessAlreadyApplied(b *paxosBatch) (strongCallDecision, error) {
+func (c *strongCall) decideUnlessAlreadyApplied(b *paxosBatch) (strongCallIntent, error) {
 	c.out = callOutcome{}
 	// Merging a causal write changes the record for the whole batch, which would invalidate the results of the
 	// calls before this one. So postpone the write, unless it is first in the batch or changes nothing.
 	if c.causalRecord != nil && c != b.calls[0] && !vclock.Join(b.pending.Set, *c.causalRecord).Equal(b.pending.Set) {
-		return strongCallDecision{postpone: true}, nil
+		return strongCallIntent{postpone: true}, nil
 	}
 	seen := &b.pending.PrepareResult
 	if c.runsFunction {
@@ -230,11 +230,11 @@ func (c *strongCall) decideUnlessAlreadyApplied(b *paxosBatch) (strongCallDecisi
 		return c.onAlreadyApplied(seen, b.now)
 	case writeOutcome == paxos.Applied, writeOutcome == paxos.Overwritten && c.blind:
 		c.out.wrote = c.findWriteSentUnderBallot(ballot)
-		return strongCallDecision{}, nil
+		return strongCallIntent{}, nil
 	}
 	c.failure.Replicas = nil
 	c.failure.Unknown = true
-	return strongCallDecision{}, c.failure.ErrorWithCause(errOutcomeUnknown)
+	return strongCallIntent{}, c.failure.ErrorWithCause(errOutcomeUnknown)
 }
 
 // recordWriteSent records that the call's write is being sent under the Paxos ballot.
@@ -263,7 +263,7 @@ func (c *strongCall) findWriteSentUnderBallot(ballot uint64) *vclock.Set {
 func (c *strongCall) rereadPossiblyPurgedKey() error {
 	c.leaveQueue()
 	_, err := c.coord.coordinateRead(c.ctx, c.failure.Key, Quorum)
-	err = c.coord.finalOrRetryableError(c.ctx, &c.failure, c.deadline, failureKind(err))
+	err = c.coord.failOrRequestRetry(c.ctx, &c.failure, c.deadline, failureKind(err))
 	if err != errPreempted {
 		return err
 	}

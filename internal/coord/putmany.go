@@ -86,13 +86,13 @@ type multiKeyWrite struct {
 	outstanding int // number of unanswered batches
 	// targets and answers are allocated once for the whole batch. Each keyWriteState uses a subslice of them.
 	targets []cluster.Target
-	answers []ReplyStatus
+	answers []OwnerReplyOutcome
 }
 
 var (
 	keyWriteSlices run.SlicePool[keyWriteState]
 	targetSlices   run.SlicePool[cluster.Target]
-	answerSlices   run.SlicePool[ReplyStatus]
+	answerSlices   run.SlicePool[OwnerReplyOutcome]
 )
 
 // free returns the slices of the multi-key write to their pools.

@@ -240,7 +240,7 @@ func (c *strongCall) runUserFunction(function func()) {
 	began := run.Now()
 	left := make(chan struct{})
 	q := c.queue
-	lease := c.maxTimeBlockingQueue(q)
+	lease := c.maxTimeToBlockOtherCalls(q)
 	remaining := c.deadline.Sub(began)
 	if remaining < q.runTime.load() {
 		// Update functions on this key usually need more time than remains until this call's deadline. The call

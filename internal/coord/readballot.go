@@ -34,16 +34,16 @@ func (c *Coordinator) finishReadWithPaxos(
 		call.above = above
 		call.waitsForAll = waitsForAll
 		call.absenceIsFinal = level == Strong
-		call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
+		call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 			switch {
 			case level == Strong:
 				return decideToWriteNoValue(f.Set, now, nil), nil
 			case call.waitsForAll && !isRecordSubsumedBySet(f.Set, record):
 				// The Paxos prepare did not find the record that the read saw, so the owner that holds it must have
 				// gone down.
-				return strongCallDecision{}, call.failure.ErrorWithCause(errs.Unavailable)
+				return strongCallIntent{}, call.failure.ErrorWithCause(errs.Unavailable)
 			}
-			return strongCallDecision{}, nil
+			return strongCallIntent{}, nil
 		}
 		return call
 	})

@@ -59,7 +59,7 @@ type readCall struct {
 	horizon        uint64 // the highest tombstone GC horizon reported, except by owners still receiving the partition
 	contested      uint64 // a bit for each target whose answer a Paxos ballot may undo
 	promised       uint64 // the highest competing ballot reported by an owner that refused the prepare
-	answers        []ReplyStatus
+	answers        []OwnerReplyOutcome
 	records        []replica.Record // indexed by target; the value buffers are reused
 }
 
@@ -353,17 +353,17 @@ func (c *readCall) readLocally(targetIndex int) {
 }
 
 // Complete handles the answer of another node. It must not block.
-func (c *readCall) Complete(tag uint64, body []byte, err error) {
+func (c *readCall) Complete(targetIndex uint64, reply []byte, err error) {
 	if err != nil {
-		c.recordAnswer(int(tag), store.LocalRecord{}, 0, errs.FromRPCError(err))
+		c.recordAnswer(int(targetIndex), store.LocalRecord{}, 0, errs.FromRPCError(err))
 		return
 	}
-	p, err := replica.DecodeReadReply(c.coord.cluster.ConsumeExpiryWatermark(body))
+	p, err := replica.DecodeReadReply(c.coord.cluster.ConsumeExpiryWatermark(reply))
 	if err == nil {
-		c.coord.cluster.ObserveReply(&p, c.targets[tag].Node)
+		c.coord.cluster.ObserveClockAndEpoch(&p, c.targets[targetIndex].Node)
 		err = errs.FromStatus(p.Status)
 	}
-	c.recordAnswer(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot,
+	c.recordAnswer(int(targetIndex), store.LocalRecord{Record: p.Record, Horizon: p.Dot,
 		ReadUncertainty: paxos.ReadUncertainty{Contested: p.Open}}, p.Epoch, err)
 }
 
@@ -389,7 +389,7 @@ func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch u
 		c.promised = max(c.promised, held.Horizon.Stamp)
 	}
 	took := run.Since(c.start)
-	c.answers[targetIndex] = ReplyStatus{true, err, took}
+	c.answers[targetIndex] = OwnerReplyOutcome{true, err, took}
 	// Record the owner's latency, but skip misleading samples: hedged requests were sent late, and a slow Paxos
 	// prepare may have been waiting for a competing ballot.
 	waitedForTurn := c.prepare != nil && took >= hedgePrepareAfter+c.targets[targetIndex].RoundTrip()

@@ -6,8 +6,8 @@ package coord
 // one read's proposal would make the next read run Paxos too, and so on.
 const maxReadPolls = 5
 
-// A readSummary holds the facts about a read's attempts so far that determine its next step.
-type readSummary struct {
+// A readAttemptSummary holds the facts about a read's attempts so far that determine its next step.
+type readAttemptSummary struct {
 	strong bool // the read's consistency level is Strong
 
 	lacksMemory          bool // a value exceeded the caller's memory budget
@@ -56,7 +56,7 @@ const (
 
 // nextStep decides whether the read returns its record, fails, retries or runs Paxos. Among other things, it keeps
 // the read from returning a record that an unfinished Paxos ballot could still undo (rule: firm).
-func (f readSummary) nextStep() readStep {
+func (f readAttemptSummary) nextStep() readStep {
 	switch {
 	case f.lacksMemory:
 		return stepAwaitMemory
@@ -92,7 +92,7 @@ func (f readSummary) nextStep() readStep {
 //
 // At consistency level Strong, the read retries only while the owners' records differ. Equal records suggest that
 // the ballot has stalled, so waiting would not help.
-func (f readSummary) chooseRereadOrPaxos() readStep {
+func (f readAttemptSummary) chooseRereadOrPaxos() readStep {
 	differ := f.levelMet && !f.agreed
 	if f.polls < maxReadPolls && (differ || !f.strong) {
 		return stepPoll

@@ -100,7 +100,7 @@ func mergedCausalContext(alive []vclock.Sibling) (seen vclock.History) {
 // reassignWriteIDOrFail is called when a retry finds that an earlier attempt of the mutation took effect. It gives
 // the added items a new dot (write ID), so that a later merge cannot mistake them for removed items. If they may
 // already have been lost in that way, it fails the call with an unknown outcome.
-func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
+func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 	d, err := c.reassignWriteID(prepared, now, call.out.wrote.Max())
 	if err != nil {
 		call.failure.Unknown = true
@@ -115,9 +115,9 @@ func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos
 // error is errOutcomeUnknown if such a merge may already have happened.
 //
 // f holds the key's current record, and applied is the ID of the failed attempt's write.
-func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (strongCallDecision, error) {
-	if !c.addsItem() {
-		return strongCallDecision{}, nil
+func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (strongCallIntent, error) {
+	if !c.addsCRDTItem() {
+		return strongCallIntent{}, nil
 	}
 	alive := siblings.LiveValues(f.Set, now)
 	state, wrongType := siblings.MergeCRDTs(alive)
@@ -127,12 +127,12 @@ func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, 
 	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsTombstoneOfEmptiedCollection):
 		// The key was deleted or has expired since the mutation took effect, so no item is left that needs a new
 		// ID.
-		return strongCallDecision{}, nil
+		return strongCallIntent{}, nil
 	case !found && f.MayIncludeWriteNewerThan(applied):
-		return strongCallDecision{}, errOutcomeUnknown
+		return strongCallIntent{}, errOutcomeUnknown
 	case wrongType != nil, state.Kind() == 0:
 		// The CRDT has since been overwritten by a value of another type, so there is nothing left to update.
-		return strongCallDecision{}, nil
+		return strongCallIntent{}, nil
 	}
 	// This write changes only the CRDT's internal IDs. Keep the version that clients see, so that their conditional
 	// writes still succeed. If several siblings were merged, however, the content may have changed and needs a new
@@ -141,14 +141,14 @@ func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, 
 	if len(alive) == 1 {
 		renewed.Dot = alive[0].Dot
 	}
-	return strongCallDecision{renew: &paxos.ProposedValue{Sibling: renewed, Causal: true}}, nil
+	return strongCallIntent{renew: &paxos.ProposedValue{Sibling: renewed, Causal: true}}, nil
 }
 
-// addsItem reports whether there is a mutation, and it adds a count, set element or map value.
-func (c *strongMutation) addsItem() bool { return c.Mutation != nil && addsItem(c.Mutation) }
+// addsCRDTItem reports whether there is a mutation, and it adds a count, set element or map value.
+func (c *strongMutation) addsCRDTItem() bool { return c.Mutation != nil && addsCRDTItem(c.Mutation) }
 
-// addsItem reports whether a mutation adds a count, an element or a value. A removal does not.
-func addsItem(m *crdt.Mutation) bool {
+// addsCRDTItem reports whether a mutation adds a count, an element or a value. A removal does not.
+func addsCRDTItem(m *crdt.Mutation) bool {
 	ofSet := m.Kind == crdt.SetKind || m.Field.Kind == crdt.SetKind
 	return !m.Remove && (!ofSet || len(m.Add) > 0)
 }

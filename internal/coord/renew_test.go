@@ -44,7 +44,7 @@ func TestRenewedChange(t *testing.T) {
 		for how, record := range map[string]vclock.Set{"alone": alone, "followed by its like": proposed(alone, m, first+1)} {
 			t.Run(name+" "+how, func(t *testing.T) {
 				sealed := (&paxos.PrepareResult{Ballot: seal, Set: record}).BuildNoOpRecord()
-				renew := func(found vclock.Set) (strongCallDecision, error) {
+				renew := func(found vclock.Set) (strongCallIntent, error) {
 					change := strongMutation{Mutation: &m, dots: []vclock.Dot{paxos.WriteIDForBallot(first)}}
 					return change.reassignWriteID(&paxos.PrepareResult{Ballot: retry, Set: found}, now, paxos.WriteIDForBallot(first))
 				}

@@ -123,7 +123,7 @@ func (p *paxosPhaseRunner) chooseBallot(b *paxosBatch) {
 		above = max(above, call.above)
 		b.waitsForAll = b.waitsForAll || call.waitsForAll
 	}
-	lease := min(max(q.lease, b.calls[0].maxTimeBlockingQueue(q)), paxos.MaxLease)
+	lease := min(max(q.lease, b.calls[0].maxTimeToBlockOtherCalls(q)), paxos.MaxLease)
 	p.shard().Unlock()
 	b.Prepare = paxos.Prepare{Key: key, Token: q.token, ID: p.coord.randomUint64(), Lease: lease}
 	b.asksAll = q.hasPrepared || p.coord.store.Ballots.IsLeased(b.Token, key)
@@ -133,7 +133,7 @@ func (p *paxosPhaseRunner) chooseBallot(b *paxosBatch) {
 
 	// Add a random offset to retried ballots. Otherwise two proposers that were refused by the same promise would
 	// pick the same ballot next.
-	switch known := max(p.coord.store.Clock.StampForMessage(), q.above, above); {
+	switch known := max(p.coord.store.Clock.CurrentNonzeroTimestamp(), q.above, above); {
 	case b.usesLowestBallot:
 		q.lowBallots++
 		b.Ballot = paxos.BallotAbove(max(q.lowAbove, above), 1+p.coord.randomUint64()%8)
@@ -213,9 +213,9 @@ func (r *retryState) recordRefusedPrepare(higherBallot uint64) {
 	}
 }
 
-// adjustForBatchStep records why batch b must be retried, if step is a retry, so that the next Paxos ballot avoids
+// adjustNextBallot records why batch b must be retried, if step is a retry, so that the next Paxos ballot avoids
 // the same problem. For example, the ballot may have been too low for a write, or its lease too short.
-func (r *retryState) adjustForBatchStep(b *paxosBatch, step paxos.BatchAction) {
+func (r *retryState) adjustNextBallot(b *paxosBatch, step paxos.BatchAction) {
 	r.onlyNoOp = false
 	switch step {
 	case paxos.BatchAbandon:

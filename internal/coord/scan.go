@@ -116,7 +116,7 @@ func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool
 	s.Free()
 	f := QuorumFailure{Op: OpScan, Key: s.after, Level: s.level}
 	claim := room.Of(ctx)
-	deadline, err := s.coord.life.Deadline(ctx)
+	deadline, err := s.coord.life.CallDeadline(ctx)
 	if err == nil {
 		err = claim.Reserve(ctx, deadline, pageCopies*(owner.PageBytes+s.coord.cfg.MaxValueBytes))
 	}
@@ -182,7 +182,7 @@ func (s *Scan) readPage(ctx context.Context, f QuorumFailure, deadline time.Time
 			if !hasTimeLeft(ctx, deadline) {
 				return nil, false, f.ErrorWithCause(QuorumFailureCause(ctx, replica.Pending))
 			}
-			if slices.ContainsFunc(answers, func(a ReplyStatus) bool { return a.Err == errs.Stale }) {
+			if slices.ContainsFunc(answers, func(a OwnerReplyOutcome) bool { return a.Err == errs.Stale }) {
 				err := s.coord.cluster.AwaitEpochUnlessClosing(ctx, v.Number+1, deadline)
 				if err == nil {
 					clear(failed)
@@ -226,7 +226,7 @@ func (s *Scan) advancePast(lastToken uint64, lastKey []byte) {
 
 // recordFailedOwners records the owners that returned no page, so that a retry avoids them. An owner that is merely
 // too old to understand the request may be asked again in the older format.
-func (s *Scan) recordFailedOwners(chosen []cluster.Target, answers []ReplyStatus, failed map[uint64]error) {
+func (s *Scan) recordFailedOwners(chosen []cluster.Target, answers []OwnerReplyOutcome, failed map[uint64]error) {
 	waited := false
 	for i, a := range answers {
 		if !a.Done {
@@ -282,7 +282,7 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 	slices.SortFunc(order, func(i, j int) int {
 		a := &targets[i]
 		b := &targets[j]
-		return cmp.Or(cmp.Compare(s.failureCounts[a.UID], s.failureCounts[b.UID]), cmp.Compare(JointQuorumRank(a), JointQuorumRank(b)),
+		return cmp.Or(cmp.Compare(s.failureCounts[a.UID], s.failureCounts[b.UID]), cmp.Compare(AskOrderDuringMove(a), AskOrderDuringMove(b)),
 			cmp.Compare(ownerRankForScan(a), ownerRankForScan(b)), a.CompareLastStallTime(b), strings.Compare(a.ID, b.ID))
 	})
 	for _, i := range slices.Backward(order) {

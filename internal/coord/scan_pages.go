@@ -209,14 +209,14 @@ func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, options o
 }
 
 // awaitPages waits for the owners until the given time. It returns the pages that arrived, and each owner's status.
-func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []scanPage, answers []ReplyStatus) {
-	answers = make([]ReplyStatus, len(tr.owners))
+func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []scanPage, answers []OwnerReplyOutcome) {
+	answers = make([]OwnerReplyOutcome, len(tr.owners))
 	for range tr.owners {
 		r, err := run.Wait(ctx, until, tr.replies)
 		if err != nil {
 			break
 		}
-		answers[r.from] = ReplyStatus{Done: true, Err: r.err, Took: run.Since(tr.asked)}
+		answers[r.from] = OwnerReplyOutcome{Done: true, Err: r.err, Took: run.Since(tr.asked)}
 		if r.err == nil {
 			pages = append(pages, r.page)
 		}
@@ -227,7 +227,7 @@ func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []
 // reducePageSizeIfSlow makes this and later scans request smaller pages from the range's remote owners, if the current page
 // has taken long. A link or disk may be too slow to deliver or repair a full page in time. If answers is not nil,
 // only the owners that did not answer in time are affected.
-func (tr *tokenRange) reducePageSizeIfSlow(answers []ReplyStatus) {
+func (tr *tokenRange) reducePageSizeIfSlow(answers []OwnerReplyOutcome) {
 	if run.Since(tr.asked) < firstPageWait {
 		return
 	}

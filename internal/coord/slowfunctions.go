@@ -67,8 +67,8 @@ func (q *keyQueue) reorderSlowUpdatesLocked() {
 	})
 }
 
-// maxTimeBlockingQueue returns how long the call may keep the other calls of its queue waiting.
-func (c *strongCall) maxTimeBlockingQueue(q *keyQueue) time.Duration {
+// maxTimeToBlockOtherCalls returns how long the call may keep the other calls of its queue waiting.
+func (c *strongCall) maxTimeToBlockOtherCalls(q *keyQueue) time.Duration {
 	if !c.runsFunction {
 		return c.lease
 	}

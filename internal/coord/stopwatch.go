@@ -23,9 +23,9 @@ func (s *UpdateFuncTimer) RecordUpdateFuncRun(start time.Time) {
 	s.runs++
 }
 
-// SlowFunctionError returns an error that blames the Update function for a timeout, if the function used over 80%
+// ErrorIfFunctionWasSlow returns an error that blames the Update function for a timeout, if the function used over 80%
 // of the time until the deadline. Otherwise it returns nil.
-func (s *UpdateFuncTimer) SlowFunctionError(deadline time.Time) error {
+func (s *UpdateFuncTimer) ErrorIfFunctionWasSlow(deadline time.Time) error {
 	if s.runs == 0 || s.ran <= deadline.Sub(s.began)*4/5 {
 		return nil
 	}

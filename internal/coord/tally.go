@@ -14,20 +14,20 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A ReplyStatus is the status and latency of one owner's reply.
-type ReplyStatus struct {
+// A OwnerReplyOutcome is the status and latency of one owner's reply.
+type OwnerReplyOutcome struct {
 	Done bool
 	Err  error
 	Took time.Duration
 }
 
 // ReplicaErrors returns each target's error and latency for a call that began at start.
-func ReplicaErrors(targets []cluster.Target, answers []ReplyStatus, start time.Time) []ReplicaError {
+func ReplicaErrors(targets []cluster.Target, answers []OwnerReplyOutcome, start time.Time) []ReplicaError {
 	out := make([]ReplicaError, len(targets))
 	for i, t := range targets {
 		a := answers[i]
 		if !a.Done {
-			a = ReplyStatus{Err: errs.NoAnswer, Took: run.Now().Sub(start)}
+			a = OwnerReplyOutcome{Err: errs.NoAnswer, Took: run.Now().Sub(start)}
 		}
 		out[i] = ReplicaError{Node: t.ID, Err: a.Err, Took: a.Took}
 	}
@@ -104,7 +104,7 @@ type writeTally struct {
 
 	// The remaining fields summarize the answers.
 
-	answers []ReplyStatus // indexed like the write's targets
+	answers []OwnerReplyOutcome // indexed like the write's targets
 	pending int
 	stored  uint64 // a bit for each owner that stored the write, even if it also has a newer one
 	// These masks have a bit for each owner:
@@ -164,14 +164,14 @@ func (t *writeTally) recordAnswerAndLatency(took time.Duration, targetIndex int,
 		t.Ack(targetIndex)
 	case rejects:
 		t.Superseded(targetIndex, a.newer)
-		t.supersededByMinorityWrite = t.supersededByMinorityWrite || paxos.RetryClassOf(a.newer) == paxos.LowLevel
+		t.supersededByMinorityWrite = t.supersededByMinorityWrite || paxos.RetryClassOfWrite(a.newer) == paxos.LowLevel
 	default:
 		t.Fail(targetIndex)
 		t.unsure = t.unsure || a.unsure
 		t.stale = t.stale || a.err == errs.Stale
 		t.epoch = max(t.epoch, a.epoch)
 	}
-	t.answers[targetIndex] = ReplyStatus{true, a.err, took}
+	t.answers[targetIndex] = OwnerReplyOutcome{true, a.err, took}
 	t.pending--
 }
 

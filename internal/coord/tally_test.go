@@ -59,7 +59,7 @@ func (r *race) answer(t writeTally, w Write, stamp uint64, number int) {
 		for _, concurrent := range []uint64{0, stamp + 1, stamp + 2*earlierStamp} {
 			held := max(concurrent, r.holders>>i&1*earlierStamp)
 			next, a := t, writeReply{}
-			next.answers = append([]ReplyStatus(nil), t.answers...)
+			next.answers = append([]OwnerReplyOutcome(nil), t.answers...)
 			if held > stamp {
 				a = writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: held}}
 			}
@@ -108,7 +108,7 @@ func TestNoGuessAtAll(t *testing.T) {
 			for i := range targets {
 				for n, a := range []writeReply{{}, objection, {err: errs.Down, unsure: true}} {
 					if next := now; !now.answers[i].Done {
-						next.answers = append([]ReplyStatus(nil), now.answers...)
+						next.answers = append([]OwnerReplyOutcome(nil), now.answers...)
 						next.recordAnswer(i, a)
 						search(next, objections+n%2)
 					}

@@ -177,11 +177,11 @@ func unresponsiveTargetMask(targets []cluster.Target, need replica.Need) uint64 
 	return maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
-// alternateQuorumTimeout returns how long a read may spend asking other owners before it resorts to read repair or
+// timeoutForAskingOtherOwners returns how long a read may spend asking other owners before it resorts to read repair or
 // Paxos. The timeout is normally the hedge delay. If every quorum includes a slow owner, the timeout grows to half
 // of the remaining time. Giving up sooner would only add load, because read repair and Paxos would wait for a slow
 // owner too.
-func alternateQuorumTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
+func timeoutForAskingOtherOwners(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {
 		return hedgeDelay(targets)
@@ -230,7 +230,7 @@ func chooseJointTargets(f *QuorumFailure, targets []cluster.Target) ([]cluster.T
 	if f.Level.isLocal() && f.isRead() {
 		targets = slices.DeleteFunc(targets, isInOtherDataCentre)
 	}
-	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(JointQuorumRank(&a), JointQuorumRank(&b)) })
+	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(AskOrderDuringMove(&a), AskOrderDuringMove(&b)) })
 	need, err := jointQuorum(f, targets)
 	if err != nil {
 		return targets, need, err
@@ -248,9 +248,9 @@ func chooseJointTargets(f *QuorumFailure, targets []cluster.Target) ([]cluster.T
 	return targets, need, err
 }
 
-// JointQuorumRank ranks an owner of a moving partition; lower ranks are asked first. A call needs a quorum of both
+// AskOrderDuringMove ranks an owner of a moving partition; lower ranks are asked first. A call needs a quorum of both
 // the old and the new owners, so a healthy node that is in both sets has the lowest rank.
-func JointQuorumRank(t *cluster.Target) (sortKey int) {
+func AskOrderDuringMove(t *cluster.Target) (sortKey int) {
 	switch {
 	case t.Down || t.Slow:
 		return t.Rank()
@@ -267,12 +267,12 @@ func JointQuorumRank(t *cluster.Target) (sortKey int) {
 //
 // During a partition move this applies to both the old and the new owners. New owners are exempt if the record is
 // older than the tombstone GC horizon, because all old owners have it and will stream it to them.
-func copiesRequiredForRead(targets []cluster.Target, level Level, need replica.Need, olderThanGCHorizon bool) (holders replica.Need) {
-	if len(need.Groups) == 0 {
-		if majority := replica.Majority(len(targets)); need.Count >= majority {
-			holders.Count = majority
+func copiesRequiredForRead(targets []cluster.Target, level Level, readQuorum replica.Need, olderThanGCHorizon bool) (requiredCopies replica.Need) {
+	if len(readQuorum.Groups) == 0 {
+		if majority := replica.Majority(len(targets)); readQuorum.Count >= majority {
+			requiredCopies.Count = majority
 		}
-		return holders
+		return requiredCopies
 	}
 	before, after := oldAndNewOwners(targets)
 	if olderThanGCHorizon || !defences.JointWriteBack {
@@ -281,10 +281,10 @@ func copiesRequiredForRead(targets []cluster.Target, level Level, need replica.N
 	for _, side := range []uint64{before, after} {
 		groups, _ := level.quorumGroups(targets, side)
 		if majority := replica.Majority(bits.OnesCount64(side)); (replica.Need{Groups: groups}).Total() >= majority {
-			holders.Groups = append(holders.Groups, replica.Group{Of: side, Count: majority})
+			requiredCopies.Groups = append(requiredCopies.Groups, replica.Group{Of: side, Count: majority})
 		}
 	}
-	return holders
+	return requiredCopies
 }
 
 // TargetsAndQuorumForRead returns the owners that a read of the partition may ask, including owners that are down,

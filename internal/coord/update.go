@@ -63,7 +63,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 	}
 	if f, ok := err.(*QuorumFailure); ok && f.Kind == errs.Timeout {
 		deadline, _ := ctx.Deadline()
-		if slow := watch.SlowFunctionError(deadline); slow != nil {
+		if slow := watch.ErrorIfFunctionWasSlow(deadline); slow != nil {
 			// The caller's own function caused the timeout. Leave the number of replica replies out of the error,
 			// because it would suggest that the replicas were slow.
 			err = &QuorumFailure{Op: f.Op, Key: f.Key, Level: f.Level, Kind: f.Kind, Cause: slow, Unknown: f.Unknown}
@@ -111,7 +111,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	if w.Step != nil {
 		u.simple = w.Step.Simple
 		defer u.added.value.release()
-		u.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
+		u.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 			return u.added.reassignWriteIDOrFail(u.strongCall, f, now)
 		}
 	}
@@ -120,7 +120,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 			c.life.Calls.Leave()
 		}
 	}()
-	if session.HasSeen(ctx, w.Key) {
+	if session.HasSeenWriteOfKey(ctx, w.Key) {
 		// Read first, so that read repair copies the session's earlier writes to a majority, where the Paxos ballot
 		// will find them.
 		if _, err := c.GetWithoutCountingRead(ctx, w.Key, Quorum); err != nil {
@@ -164,7 +164,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 // that the function read, so it is returned only after Paxos has confirmed the value.
 var errAborted = errors.New("the function has ended the update")
 
-func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
+func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 	alive := siblings.LiveValues(prepared.Set, now)
 	// Equal write IDs do not prove that a value is unchanged, so also compare its expiry time and bytes. A value
 	// keeps its ID when its TTL or its internal CRDT metadata changes.
@@ -175,13 +175,13 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 		// Callers assume that an Update stores the result of its function's last run. So do not rerun the function
 		// while Paxos could still commit the result of an earlier run (rule: last-run).
 		if u.writeMayResurface && defences.LastRun {
-			return strongCallDecision{postpone: true}, nil
+			return strongCallIntent{postpone: true}, nil
 		}
 		if u.runs > MaxReruns {
-			return strongCallDecision{answer: errs.Conflict}, nil
+			return strongCallIntent{answer: errs.Conflict}, nil
 		}
 		if u.coord.life.Closing.Load() {
-			return strongCallDecision{}, u.failure.ErrorWithCause(errs.Closed)
+			return strongCallIntent{}, u.failure.ErrorWithCause(errs.Closed)
 		}
 		if u.runs > 0 {
 			u.coord.Counts.Reruns.Add(1)
@@ -198,15 +198,15 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 	u.added.Mutation = nil
 	switch deletes := u.write.Op == OpDelete; {
 	case u.closed:
-		return strongCallDecision{}, u.failure.ErrorWithCause(errs.Closed)
+		return strongCallIntent{}, u.failure.ErrorWithCause(errs.Closed)
 	case u.abort != nil:
 		return decideToWriteNoValue(prepared.Set, now, errAborted), nil
 	case deletes && len(alive) == 0 && u.write.Step == nil:
 		return decideToWriteNoValue(prepared.Set, now, nil), nil
 	case deletes && u.write.Step != nil && u.write.Step.SparesUnseen:
-		return strongCallDecision{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true}}, nil
+		return strongCallIntent{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true}}, nil
 	case deletes:
-		return strongCallDecision{write: &deletion}, nil
+		return strongCallIntent{write: &deletion}, nil
 	}
 	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiryUnixMillis(&u.write.Options)}
 	switch step := u.write.Step; {
@@ -214,13 +214,13 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 		var err error
 		value.Value, err = u.added.applySetChange(prepared, step.SetChange)
 		if err != nil {
-			return strongCallDecision{}, u.failure.ErrorWithCause(errs.FromCRDT(u.write.Key, err))
+			return strongCallIntent{}, u.failure.ErrorWithCause(errs.FromCRDTError(u.write.Key, err))
 		}
 	case step != nil:
 		value.Value = u.added.replacePlaceholderDots(prepared, alive, value.Value)
 	}
 	causal := needsCausalMerge(prepared.Set, alive, value.Value)
-	return strongCallDecision{write: &paxos.ProposedValue{Sibling: value, Causal: causal}}, nil
+	return strongCallIntent{write: &paxos.ProposedValue{Sibling: value, Causal: causal}}, nil
 }
 
 // runUpdateFunc calls the Update function with the key's values, and stores its results in u.

@@ -199,7 +199,7 @@ func (c *Coordinator) timeoutForReadBeforeWrite(ctx context.Context, key string)
 	if v := c.cluster.View(); v != nil {
 		targets = v.Targets(targets, v.Partition(unsafeKeyBytes(key)))
 	}
-	deadline, _ := c.life.Deadline(ctx) // The read itself reports an expired deadline.
+	deadline, _ := c.life.CallDeadline(ctx) // The read itself reports an expired deadline.
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 

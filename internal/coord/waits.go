@@ -17,7 +17,7 @@ import (
 const ScanWaitKey = ""
 
 // failedOrWasSlow reports whether a request failed or got a late answer. It reads no clock.
-func failedOrWasSlow(verdict replica.Verdict, answers []ReplyStatus) bool {
+func failedOrWasSlow(verdict replica.Verdict, answers []OwnerReplyOutcome) bool {
 	for i := range answers {
 		if answers[i].Took >= activity.MinWait {
 			return true
@@ -28,7 +28,7 @@ func failedOrWasSlow(verdict replica.Verdict, answers []ReplyStatus) bool {
 
 // isLate reports whether this answer held up a slow call, by being outstanding for most of the time that the call
 // waited.
-func (a *ReplyStatus) isLate(waited time.Duration) bool {
+func (a *OwnerReplyOutcome) isLate(waited time.Duration) bool {
 	return waited >= activity.MinWait && (!a.Done || a.Took > waited/2)
 }
 
@@ -41,7 +41,7 @@ func causeOfWaitFor(n *cluster.Node) activity.WaitCause {
 
 // haveOwnersStalledTogether reports whether all owners were late, which points to a shared cause rather than to any
 // one of them. It requires at least three owners, including this node, and successful answers from a majority.
-func haveOwnersStalledTogether(targets []cluster.Target, answers []ReplyStatus, waited time.Duration) bool {
+func haveOwnersStalledTogether(targets []cluster.Target, answers []OwnerReplyOutcome, waited time.Duration) bool {
 	answered := 0
 	includesSelf := false
 	for i, t := range targets {
@@ -57,7 +57,7 @@ func haveOwnersStalledTogether(targets []cluster.Target, answers []ReplyStatus, 
 }
 
 // recordLateOwners records the targets that have delayed a request which began at start.
-func (c *Coordinator) recordLateOwners(key string, level Level, targets []cluster.Target, answers []ReplyStatus, start time.Time) {
+func (c *Coordinator) recordLateOwners(key string, level Level, targets []cluster.Target, answers []OwnerReplyOutcome, start time.Time) {
 	waited := run.Since(start)
 	if haveOwnersStalledTogether(targets, answers, waited) {
 		c.owner.Waits.Record(key, activity.AllOwners, start)

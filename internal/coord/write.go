@@ -81,7 +81,7 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 	case path == causalPath:
 		version, err = c.putCausal(ctx, *w)
 	case !w.mayBeStored && c.mustForwardWrites():
-		var out versionedResult
+		var out recordAndVersion
 		out, err = c.forwardOnClockSkew(ctx, *w)
 		version = out.version
 	default:
@@ -190,7 +190,7 @@ type Options struct {
 	Seen     vclock.Version
 
 	// The remaining options were added after version 0.2.0. Messages carry them in a separate byte string, which
-	// AppendExtensions encodes.
+	// AppendExtendedEncoding encodes.
 
 	// IfAbsent requires that the key has no value. IfUnchanged requires that the key still has the version in the
 	// Seen field.
@@ -211,7 +211,7 @@ func (o *Options) ExpiryMillis(now time.Time) (unixMillis int64) {
 // IsConditional reports whether the write depends on what the key holds.
 func (o *Options) IsConditional() bool { return o.IfAbsent || o.IfUnchanged || o.Touch }
 
-func (o *Options) extensionFlagFields() [4]*bool {
+func (o *Options) extendedEncodingFlags() [4]*bool {
 	return [...]*bool{&o.IfAbsent, &o.IfUnchanged, &o.KeepTTL, &o.Touch}
 }
 
@@ -219,11 +219,11 @@ func (o *Options) extensionFlagFields() [4]*bool {
 // message.
 func (o *Options) NeedsExtendedEncoding() bool { return o.IsConditional() || o.KeepTTL }
 
-// AppendExtensions appends the options that were added after version 0.2.0. The encoding is one byte of flags,
+// AppendExtendedEncoding appends the options that were added after version 0.2.0. The encoding is one byte of flags,
 // followed by Seen as text if IfUnchanged is set.
-func (o *Options) AppendExtensions(b []byte) []byte {
+func (o *Options) AppendExtendedEncoding(b []byte) []byte {
 	var flags byte
-	for i, set := range o.extensionFlagFields() {
+	for i, set := range o.extendedEncodingFlags() {
 		if *set {
 			flags |= 1 << i
 		}
@@ -238,10 +238,10 @@ func (o *Options) AppendExtensions(b []byte) []byte {
 
 var errNewerOption = errs.Invalidf("the write has an option that this node does not know; upgrade the node")
 
-// DecodeExtensions decodes the output of AppendExtensions. It rejects unknown options, because ignoring them would change the
+// DecodeExtendedEncoding decodes the output of AppendExtendedEncoding. It rejects unknown options, because ignoring them would change the
 // write's meaning.
-func (o *Options) DecodeExtensions(b []byte) error {
-	all := o.extensionFlagFields()
+func (o *Options) DecodeExtendedEncoding(b []byte) error {
+	all := o.extendedEncodingFlags()
 	if len(b) == 0 || b[0] == 0 || b[0]>>len(all) != 0 {
 		return errNewerOption
 	}

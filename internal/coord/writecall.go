@@ -249,23 +249,23 @@ func (c *writeCall) sendToHintHolder(v *cluster.View, targetIndex int, q replica
 }
 
 // Complete handles the answer of another node. It must not block.
-func (c *writeCall) Complete(tag uint64, body []byte, err error) {
+func (c *writeCall) Complete(targetIndex uint64, replyBody []byte, err error) {
 	if err != nil {
-		c.recordAnswer(int(tag), writeReply{err: errs.FromRPCError(err), unsure: errs.PeerMayHaveExecuted(err)})
+		c.recordAnswer(int(targetIndex), writeReply{err: errs.FromRPCError(err), unsure: errs.PeerMayHaveExecuted(err)})
 		return
 	}
-	p, err := replica.DecodeReply(body)
+	p, err := replica.DecodeReply(replyBody)
 	if err == nil && p.Record.Found() {
 		err = c.mergeOwnerRecord(p.Record)
 	}
 	if err != nil {
-		c.recordAnswer(int(tag), writeReply{err: err, unsure: true})
+		c.recordAnswer(int(targetIndex), writeReply{err: err, unsure: true})
 		return
 	}
-	c.coord.cluster.ObserveReply(&p, cmp.Or(c.targets[tag].StandIn, c.targets[tag].Node))
+	c.coord.cluster.ObserveClockAndEpoch(&p, cmp.Or(c.targets[targetIndex].StandIn, c.targets[targetIndex].Node))
 	a := c.coord.newWriteReply(p.Status, p.Dot, p.Epoch)
 	a.contested = p.Open
-	c.recordAnswer(int(tag), a)
+	c.recordAnswer(int(targetIndex), a)
 }
 
 // mergeOwnerRecord merges the record that an owner returned for a causal write into c.ownersHold.

@@ -157,7 +157,7 @@ func (f deadSiblingFinder) buildCleanupWrite(r replica.Record) *coord.Write {
 		// Use a no-op mutation, which adds zero elements to a field. Its only effect is to replace the siblings
 		// with their merged map.
 		return &coord.Write{Op: coord.OpUpdate, Mutation: &crdt.Mutation{Kind: crdt.MapKind, Field: crdt.Field{Kind: crdt.SetKind}}}
-	case merged.Kind() == crdt.SetKind, len(alive) == 0 && siblings.HasMergedSiblings(set):
+	case merged.Kind() == crdt.SetKind, len(alive) == 0 && siblings.HasSiblingsMergedByPaxos(set):
 		return &coord.Write{Op: coord.OpUpdate, Mutation: &crdt.Mutation{Kind: crdt.SetKind}}
 	}
 	// Every causal write drops the key's expired siblings, so use one that has no other effect. A causal delete

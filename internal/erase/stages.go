@@ -16,7 +16,7 @@ var stages = [...]struct {
 	name string
 	run  func(j *localErasureJob, cutoff uint64) error
 }{
-	{"contacting members", (*localErasureJob).reportStartTimestamp},
+	{"contacting members", (*localErasureJob).proposeCutoffTimestamp},
 	{"synchronizing replicas", (*localErasureJob).awaitTombstonesPurgeable},
 	{"cleaning siblings", (*localErasureJob).removeDeadSiblings},
 	{"delivering hints", (*localErasureJob).awaitHintDelivery},
@@ -49,10 +49,10 @@ func (j *localErasureJob) issueTimestamp(lowerBound uint64) (uint64, error) {
 	return e.store.Clock.IssueTimestamp(j.ctx, lowerBound, run.Now().Add(e.life.MaxRequest))
 }
 
-func (j *localErasureJob) reportStartTimestamp(uint64) error {
+func (j *localErasureJob) proposeCutoffTimestamp(uint64) error {
 	e := j.eraser
 	stamp, err := j.issueTimestamp(0)
-	setAside := e.store.PreRejoinDataDir()
+	setAside := e.store.DataDirSetAsideOnRejoin()
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	j.report = stageReport{Stamp: stamp, ArchiveKeep: e.archiveKeep, SetAside: setAside}
@@ -117,7 +117,7 @@ func (j *localErasureJob) awaitHintDelivery(uint64) error {
 	total := 0
 	for {
 		left := 0
-		for entry, err := range j.eraser.store.ScanOutbox {
+		for entry, err := range j.eraser.store.ScanHintEntries {
 			if err != nil {
 				return err
 			}

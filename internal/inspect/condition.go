@@ -73,7 +73,7 @@ func (in *Inspector) WALStallThreshold() time.Duration { return in.life.MaxReque
 
 // ownStatus returns whether this node rejects writes, and which data it lacks.
 func (in *Inspector) ownStatus(v *cluster.View) replica.ConditionReply {
-	refuses := in.store.Engine().Refuses() || in.store.RecentlyRanOutOfSpace() || in.store.Throttle.WriteDelay() > in.WALStallThreshold()
+	refuses := in.store.Engine().Refuses() || in.store.RecentlyRanOutOfSpace() || in.store.Throttle.RecentWALLatency() > in.WALStallThreshold()
 	p := replica.ConditionReply{Refuses: refuses}
 	incomplete := v.Held
 	needed := v.Held.Intersect(in.repair.PartitionsAwaitingRepair().Union(in.store.Moves.PartitionsToStream(v.Place)))
@@ -111,7 +111,7 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 	own := make(chan cluster.Answer, 1)
 	waiting := map[uint64]int{}
 	own <- cluster.Answer{Body: in.encodeStatusReply(v, []byte(grantsChecksumRequest))}
-	deadline := run.Now().Add(statusTimeout + in.cluster.ExtraNetworkDelay(v))
+	deadline := run.Now().Add(statusTimeout + in.cluster.ExtraTimeoutForSlowNetwork(v))
 	links := in.cluster.AskAll(v, opLinks, []byte{'*'}, nil, deadline)
 	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(grantsChecksumRequest), own, deadline)(ctx) {
 		all[i].busy = a.Epoch > 0 && a.Err == errs.Overloaded

@@ -107,7 +107,7 @@ func (in *Inspector) EstimateClusterKeyCount(v *cluster.View) int64 {
 	if c := in.lastKeyCount.Load(); c != nil && run.Since(c.at) < keyCountCacheTTL {
 		return c.keys
 	}
-	ctx, cancel := context.WithTimeout(in.life.Context(), keyCountTimeout+in.cluster.RoundTripAllowance(v))
+	ctx, cancel := context.WithTimeout(in.life.Context(), keyCountTimeout+in.cluster.ExtraTimeoutForRoundTrip(v))
 	defer cancel()
 	all, _, _ := in.PollMemberStatuses(ctx, v)
 	c := &keyCountEstimate{in.EstimateKeyCountFromStatuses(v, all), run.Now()}

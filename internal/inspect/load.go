@@ -51,7 +51,7 @@ func (in *Inspector) encodeLoadCounters(*cluster.View, []byte) []byte {
 	p := replica.LoadReply{Reply: in.store.ReplyHeader(replica.OK), Usage: replica.Usage{
 		Start: in.started.UnixNano(), Uptime: run.Since(in.started),
 		Calls: int64(in.gauges.Calls()), Bytes: int64(engine.LogBytes + network.BytesIn + network.BytesOut),
-		Delay: in.store.Throttle.WriteDelay(), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: -1,
+		Delay: in.store.Throttle.RecentWALLatency(), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: -1,
 	}}
 	if !in.gauges.NoCPU {
 		if used, known := run.CPUTime(); known {

@@ -41,7 +41,7 @@ const (
 type reportRequest struct {
 	To, Epoch, Stamp uint64
 	Kind             string
-	Reader           activity.ReadablePrefixes `json:",omitempty"`
+	Reader           activity.AllowedKeyPrefixes `json:",omitempty"`
 	// Usage applies only to reports of storage usage. It selects a key prefix, and either an estimate or an exact
 	// count.
 	Usage usage.Query `json:",omitzero"`
@@ -123,11 +123,11 @@ type reportCollector struct {
 	in     *Inspector
 	ctx    context.Context
 	view   *cluster.View
-	reader activity.ReadablePrefixes
+	reader activity.AllowedKeyPrefixes
 	failed []error // each member's error or nil, in the order of view.Nodes
 }
 
-func (in *Inspector) newReportCollector(ctx context.Context, reader activity.ReadablePrefixes) (*reportCollector, error) {
+func (in *Inspector) newReportCollector(ctx context.Context, reader activity.AllowedKeyPrefixes) (*reportCollector, error) {
 	v := in.cluster.View()
 	if v == nil || v.Self < 0 {
 		return nil, in.cluster.NotReadyError()
@@ -138,8 +138,8 @@ func (in *Inspector) newReportCollector(ctx context.Context, reader activity.Rea
 // fitTimeoutToDeadline adds the network delay to a timeout, and caps the sum at half of the caller's remaining
 // time. Without the cap, waiting for one hung member could use up the caller's time and fail the whole report.
 func (s *reportCollector) fitTimeoutToDeadline(timeout time.Duration) time.Duration {
-	deadline, _ := s.in.life.Deadline(s.ctx)
-	return min(timeout+s.in.cluster.ExtraNetworkDelay(s.view), deadline.Sub(run.Now())/2)
+	deadline, _ := s.in.life.CallDeadline(s.ctx)
+	return min(timeout+s.in.cluster.ExtraTimeoutForSlowNetwork(s.view), deadline.Sub(run.Now())/2)
 }
 
 // askMember sends q to the member, and returns a function that waits for the reply. If the request fails, that
@@ -204,7 +204,7 @@ func (s *reportCollector) scopeOfReport() report.Scope {
 
 // HotKeys returns the cluster's busiest keys and key groups. It sums the members' rates, because each call is
 // counted only by the node that coordinates it.
-func (in *Inspector) HotKeys(ctx context.Context, reader activity.ReadablePrefixes) (list report.List[report.HotKey], err error) {
+func (in *Inspector) HotKeys(ctx context.Context, reader activity.AllowedKeyPrefixes) (list report.List[report.HotKey], err error) {
 	s, err := in.newReportCollector(ctx, reader)
 	if err != nil {
 		return list, err
@@ -226,7 +226,7 @@ func (in *Inspector) HotKeys(ctx context.Context, reader activity.ReadablePrefix
 }
 
 // SlowCalls returns the cluster's latest slow and failed calls, slowest first.
-func (in *Inspector) SlowCalls(ctx context.Context, reader activity.ReadablePrefixes) (list report.List[report.SlowCall], err error) {
+func (in *Inspector) SlowCalls(ctx context.Context, reader activity.AllowedKeyPrefixes) (list report.List[report.SlowCall], err error) {
 	s, err := in.newReportCollector(ctx, reader)
 	if err != nil {
 		return list, err

@@ -31,7 +31,7 @@ type usageCollector struct {
 
 // MeasureKeyUsage counts or estimates the cluster's keys and their sizes, as q specifies. It includes only the keys that
 // reader may read.
-func (in *Inspector) MeasureKeyUsage(ctx context.Context, reader activity.ReadablePrefixes, q usage.Query) (usage.QueryResult, error) {
+func (in *Inspector) MeasureKeyUsage(ctx context.Context, reader activity.AllowedKeyPrefixes, q usage.Query) (usage.QueryResult, error) {
 	if err := q.Validate(); err != nil {
 		return usage.QueryResult{}, err
 	}

@@ -197,7 +197,7 @@ func tokenWithMostTrailingZeros(lo, hi uint64) uint64 { return hi &^ (1<<(bits.L
 // addIfLive adds a record to tally if the caller may read it and it is neither deleted nor expired. The record's
 // size includes all its live siblings.
 func (r *localKeyCounter) addIfLive(tally *usage.Tally, stored *lsm.Record, weight int64) {
-	name := activity.ReportNameForKey(unsafe.String(unsafe.SliceData(stored.Key), len(stored.Key)))
+	name := activity.DisplayNameOfKey(unsafe.String(unsafe.SliceData(stored.Key), len(stored.Key)))
 	if !r.Reader.Allows(name) {
 		return
 	}

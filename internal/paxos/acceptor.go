@@ -48,7 +48,7 @@ type Acceptor struct {
 	// parentWrites and repairedWrites let the owner recognize a delayed write that has already taken effect, so
 	// that it is not applied twice. parentWrites holds the last-writer-wins writes that a Paxos write has read and
 	// replaced. repairedWrites holds the writes that arrived by repair.
-	parentWrites, repairedWrites writeHistory
+	parentWrites, repairedWrites recentWriteSet
 	votes                        recentVotes
 	shards                       [1 << shardBits]struct {
 		sync.Mutex
@@ -333,7 +333,7 @@ func isPromiseObsolete(ballot uint64, r *replica.Record, gcHorizon uint64) bool 
 func (a *Acceptor) WithdrawPrepare(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	if invariants.Enabled {
-		a.dropPromisesFromAssertionsLocked(p.Token, func(promise promiseForAssertions, id uint64) bool {
+		a.stopCheckingPromisesLocked(p.Token, func(promise promiseForAssertions, id uint64) bool {
 			return promise.key == p.Key && id == p.ID
 		})
 	}
@@ -392,7 +392,7 @@ func (a *Acceptor) MayForgottenBallotOverwrite(token uint64, r *replica.Record, 
 		return false
 	case HasValueProposedByPaxos(r):
 		return !isRangePromiseObsolete(rangePromise, r, gcHorizon)
-	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
+	case !r.Causal && RetryClassOfWrite(r.Dot) == LowLevel:
 		// r was written at a consistency level below a majority, so it needs no protection from a concurrent
 		// ballot. Protecting it would even do harm: the reader would rewrite r through Paxos, and could thereby
 		// overwrite a newer write that only a minority holds.
@@ -697,7 +697,7 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 			if invariants.Enabled && a.PromisedBallotForRange(p.Token) < p.Ballot {
 				// The assertions keep their own list of promises. Remove this promise there too, since it is no
 				// longer binding.
-				a.dropPromisesFromAssertionsLocked(p.Token, func(promise promiseForAssertions, _ uint64) bool {
+				a.stopCheckingPromisesLocked(p.Token, func(promise promiseForAssertions, _ uint64) bool {
 					return promise.key == p.Key
 				})
 			}

@@ -90,7 +90,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// A choice models the strongCallDecision type of package coord.
+// A choice models the strongCallIntent type of package coord.
 type choice struct {
 	write, renew *ProposedValue
 	replace      *vclock.Set

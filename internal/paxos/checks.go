@@ -10,9 +10,9 @@ import (
 // This file checks the acceptor's fixed-size, lossy tables of votes and promises against an exact log that
 // simulation tests keep. Call its assertions only if invariants.Enabled is set.
 
-// A writeAssertionKey identifies a write that was added to one of the acceptor's lossy, fixed-size tables.
+// A trackedWriteKey identifies a write that was added to one of the acceptor's lossy, fixed-size tables.
 // Simulation tests keep an exact set of these keys, and check the tables' answers against it.
-type writeAssertionKey struct {
+type trackedWriteKey struct {
 	container any
 	token     uint64
 	dot       vclock.Dot
@@ -20,28 +20,28 @@ type writeAssertionKey struct {
 
 func recordWriteForAssertions(container any, token uint64, writeID vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		ghost.RecordFact(writeAssertionKey{container, token, writeID})
+		ghost.RecordFact(trackedWriteKey{container, token, writeID})
 	}
 }
 
 // assertLookupIsCorrect asserts that h, which is lossy, gave a correct status for the write d. It works only in simulation
 // tests, which record every write added to h. VisibilityUnknown is always allowed.
-func (h *writeHistory) assertLookupIsCorrect(token uint64, d vclock.Dot, status WriteVisibility) {
+func (h *recentWriteSet) assertLookupIsCorrect(token uint64, d vclock.Dot, status WriteVisibility) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil && status != VisibilityUnknown {
-		noted := ghost.HasFact(writeAssertionKey{h, token, d})
+		noted := ghost.HasFact(trackedWriteKey{h, token, d})
 		invariants.Check(noted == (status == WasVisible), "plain-once", "the traces tell the use %d of %v, but noted is %t", status, d, noted)
 	}
 }
 
 func (v *recentVotes) assertVoteWasCast(token uint64, writeID vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		invariants.Check(ghost.HasFact(writeAssertionKey{v, token, writeID}), "plain-once", "remembers a vote for %v that it has not given", writeID)
+		invariants.Check(ghost.HasFact(trackedWriteKey{v, token, writeID}), "plain-once", "remembers a vote for %v that it has not given", writeID)
 	}
 }
 
-// A promiseAssertionKey is the map key under which simulation tests track one acceptor's outstanding promises for
+// A trackedPromisesKey is the map key under which simulation tests track one acceptor's outstanding promises for
 // one token, in order to assert that none is broken.
-type promiseAssertionKey struct {
+type trackedPromisesKey struct {
 	owner *Acceptor
 	token uint64
 }
@@ -61,7 +61,7 @@ func (a *Acceptor) promisesForAssertions(token uint64) map[promiseForAssertions]
 		return nil
 	}
 	promises := map[promiseForAssertions]uint64{}
-	if kept, ok := ghost.Load(promiseAssertionKey{a, token}); ok {
+	if kept, ok := ghost.Load(trackedPromisesKey{a, token}); ok {
 		maps.Copy(promises, kept.(map[promiseForAssertions]uint64))
 	}
 	return promises
@@ -77,15 +77,15 @@ func (a *Acceptor) assertBallotPromisedOnceLocked(p *Prepare) {
 	id, taken := promises[promiseForAssertions{p.Key, p.Ballot}]
 	invariants.Check(!taken || id == p.ID, "prepare", "promises the ballot %d of %q to a second proposer", p.Ballot, p.Key)
 	promises[promiseForAssertions{p.Key, p.Ballot}] = p.ID
-	invariants.CurrentGhostState().Store(promiseAssertionKey{a, p.Token}, promises)
+	invariants.CurrentGhostState().Store(trackedPromisesKey{a, p.Token}, promises)
 }
 
-// dropPromisesFromAssertionsLocked makes simulation tests stop checking the promises for which shouldDrop returns true.
+// stopCheckingPromisesLocked makes simulation tests stop checking the promises for which shouldDrop returns true.
 // The token's shard must be locked.
-func (a *Acceptor) dropPromisesFromAssertionsLocked(token uint64, shouldDrop func(p promiseForAssertions, id uint64) bool) {
+func (a *Acceptor) stopCheckingPromisesLocked(token uint64, shouldDrop func(p promiseForAssertions, id uint64) bool) {
 	if promises := a.promisesForAssertions(token); promises != nil {
 		maps.DeleteFunc(promises, shouldDrop)
-		invariants.CurrentGhostState().Store(promiseAssertionKey{a, token}, promises)
+		invariants.CurrentGhostState().Store(trackedPromisesKey{a, token}, promises)
 	}
 }
 

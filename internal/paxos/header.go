@@ -114,14 +114,14 @@ func decodeDot(b []byte) vclock.Dot {
 
 // decodeHeader returns the Paxos header that precedes the value of s. If there is none, it returns a ValueHeader in
 // which only Version and Since are set, both to s.Dot.
-func decodeHeader(s *vclock.Sibling) ValueHeader { return decodeHeaderInto(nil, s) }
+func decodeHeader(s *vclock.Sibling) ValueHeader { return decodeHeaderWithBuffer(nil, s) }
 
 // A receiptBuffer is stack space for decoding a typical ValueHeader.Receipts list without allocating.
 type receiptBuffer [8]AppliedWriteReceipt
 
-// decodeHeaderInto is like decodeHeader, but uses buf as the backing array of ValueHeader.Receipts if it is large
+// decodeHeaderWithBuffer is like decodeHeader, but uses buf as the backing array of ValueHeader.Receipts if it is large
 // enough.
-func decodeHeaderInto(buf []AppliedWriteReceipt, s *vclock.Sibling) ValueHeader {
+func decodeHeaderWithBuffer(buf []AppliedWriteReceipt, s *vclock.Sibling) ValueHeader {
 	h := decodeHeaderWithoutReceipts(s)
 	n := headerLen(s)
 	h.Receipts = buf[:0]
@@ -199,7 +199,7 @@ func VersionOf(set vclock.Set) vclock.Version {
 		return vclock.Version{Past: set.History}
 	}
 	var buf receiptBuffer
-	receipts := decodeHeaderInto(buf[:], &set.Siblings[paxosSiblingIndex(set)]).Receipts
+	receipts := decodeHeaderWithBuffer(buf[:], &set.Siblings[paxosSiblingIndex(set)]).Receipts
 	var last vclock.Dot
 	if len(receipts) > 0 {
 		last = WriteIDForBallot(receipts[len(receipts)-1].Ballot)
@@ -258,18 +258,18 @@ func HasOnlyDeletesAndReproposals(set vclock.Set) bool {
 	})
 }
 
-// WithoutReproposalsOfSeenValues removes from set the Paxos copies of the values that a writer has seen. Paxos
+// WithoutCopiesOfSeenValues removes from set the Paxos copies of the values that a writer has seen. Paxos
 // copies a value to a new dot when it proposes the value again. A causal write that replaces the original would
 // otherwise leave the copy behind as a sibling.
-func WithoutReproposalsOfSeenValues(set vclock.Set, seen vclock.Version) vclock.Set {
+func WithoutCopiesOfSeenValues(set vclock.Set, seen vclock.Version) vclock.Set {
 	if paxosSiblingIndex(set) >= 0 && defences.SeenSeals {
-		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, seen) })
+		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isCopyOfSeenValue(s, seen) })
 	}
 	return set
 }
 
-func isReproposalCoveredBy(s vclock.Sibling, v vclock.Version) bool {
-	return s.Dot.Strong() && v.Contains(ToClientSibling(s).Dot)
+func isCopyOfSeenValue(s vclock.Sibling, seen vclock.Version) bool {
+	return s.Dot.Strong() && seen.Contains(ToClientSibling(s).Dot)
 }
 
 // ApplyCausalWrite adds value to set, and removes the siblings that the writer has seen. Unlike vclock.Set.Replace,
@@ -278,8 +278,8 @@ func isReproposalCoveredBy(s vclock.Sibling, v vclock.Version) bool {
 // It also returns the version for the writer's next write. That version excludes any re-proposed sibling that the
 // writer has not seen.
 func ApplyCausalWrite(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
-	next, version := WithoutReproposalsOfSeenValues(set, seen).Replace(seen, value)
-	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, version) }) {
+	next, version := WithoutCopiesOfSeenValues(set, seen).Replace(seen, value)
+	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isCopyOfSeenValue(s, version) }) {
 		version = vclock.Version{Past: seen.Past, Own: value.Dot}
 	}
 	return next, version

@@ -18,29 +18,29 @@ import (
 // If readers saw the put between steps 3 and 4, it would take effect twice. See the test case "a put is too late
 // for a counter".
 
-// isWriteMissedByBallot reports whether s is a last-writer-wins quorum write that arrived after a higher Paxos
+// isLatePlainWrite reports whether s is a last-writer-wins quorum write that arrived after a higher Paxos
 // ballot had read the key. h is the history of the record that contains s.
 //
 // It is enough to find any ballot in h's version vector. Writing s erased all older entries from the vector, so a
 // ballot that is still there is higher than s. Had that ballot read s, it would have replaced s or given s a new
 // dot. Since s is unchanged, the ballot did not read it.
-func isWriteMissedByBallot(h vclock.History, s vclock.Sibling) bool {
-	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
+func isLatePlainWrite(h vclock.History, s vclock.Sibling) bool {
+	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOfWrite(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain
 }
 
-// indexOfWriteMissedByBallot returns the index of the last-writer-wins write that arrived too late for a higher Paxos ballot to
+// indexOfLatePlainWrite returns the index of the last-writer-wins write that arrived too late for a higher Paxos ballot to
 // read it, or -1. A set has at most one such sibling.
-func indexOfWriteMissedByBallot(set vclock.Set) int {
-	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isWriteMissedByBallot(set.History, s) })
+func indexOfLatePlainWrite(set vclock.Set) int {
+	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isLatePlainWrite(set.History, s) })
 }
 
-// WithoutWriteMissedByBallot removes from set a last-writer-wins write that arrived after a higher Paxos ballot had
+// WithoutLatePlainWrite removes from set a last-writer-wins write that arrived after a higher Paxos ballot had
 // read the key. That write will be retried with a new timestamp, so readers who saw it now would see it take effect
 // twice. The write stays in the set's history, which makes other owners drop their copies when they merge the
 // result.
-func WithoutWriteMissedByBallot(set vclock.Set) vclock.Set {
-	if i := indexOfWriteMissedByBallot(set); i >= 0 {
+func WithoutLatePlainWrite(set vclock.Set) vclock.Set {
+	if i := indexOfLatePlainWrite(set); i >= 0 {
 		set.Siblings = slices.Concat(set.Siblings[:i], set.Siblings[i+1:])
 	}
 	return set

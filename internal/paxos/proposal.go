@@ -11,7 +11,7 @@ import (
 //
 // First, which record does the proposer send after its prepare? There are three kinds:
 //
-//   - A write (PendingRecord.BuildFinalRecord) has a new value and adds a receipt.
+//   - A write (BatchRecordBuilder.BuildFinalRecord) has a new value and adds a receipt.
 //   - A no-op (BuildNoOpRecord) re-proposes the values that were found, with their versions, to make sure that they are
 //     chosen.
 //   - An expiry (TombstoneForExpiredValues) deletes a value whose TTL has passed.
@@ -70,19 +70,21 @@ func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
 	// has a newer Paxos or last-writer-wins write than f. That write may have prevented the listed writes from
 	// taking effect, so the receipts could report false successes.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
-		f.replacedReceipts = f.inheritedHeader().Receipts
+		f.replacedReceipts = f.headerForNextRecord().Receipts
 	}
 	f.Set = set
 	f.Chosen = false
 }
 
-// inheritedHeader returns the initial ValueHeader for the record that the proposer builds from f. It lists the earlier
+// headerForNextRecord returns the initial ValueHeader for the record that the proposer builds from f. It lists the earlier
 // Paxos writes that led to the values in f.
-func (f *PrepareResult) inheritedHeader() ValueHeader { return f.inheritedHeaderInto(nil) }
+func (f *PrepareResult) headerForNextRecord() ValueHeader {
+	return f.headerForNextRecordWithBuffer(nil)
+}
 
-// inheritedHeaderInto is like inheritedHeader, but uses buf as the backing array of ValueHeader.Receipts if it is large
+// headerForNextRecordWithBuffer is like headerForNextRecord, but uses buf as the backing array of ValueHeader.Receipts if it is large
 // enough.
-func (f *PrepareResult) inheritedHeaderInto(buf []AppliedWriteReceipt) ValueHeader {
+func (f *PrepareResult) headerForNextRecordWithBuffer(buf []AppliedWriteReceipt) ValueHeader {
 	i := paxosSiblingIndex(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
@@ -94,12 +96,12 @@ func (f *PrepareResult) inheritedHeaderInto(buf []AppliedWriteReceipt) ValueHead
 		// the Paxos writes after the newest value.
 		return ValueHeader{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
-	h := decodeHeaderInto(buf, &f.Siblings[i])
+	h := decodeHeaderWithBuffer(buf, &f.Siblings[i])
 	// Look for a sibling that was written outside Paxos and that readers can see. Readers do not see a
 	// last-writer-wins write that arrived after a higher ballot had read the key.
 	isVisibleWithoutBallot := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
-		return !s.Dot.Strong() && !lateDelete && !isWriteMissedByBallot(f.History, s)
+		return !s.Dot.Strong() && !lateDelete && !isLatePlainWrite(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
 		// A sibling written outside Paxos may be based on a Paxos write that the header does not list. That write's
@@ -115,7 +117,7 @@ func (f *PrepareResult) inheritedHeaderInto(buf []AppliedWriteReceipt) ValueHead
 // BuildNoOpRecord returns a record that proposes the values in f again under f's ballot. Callers see no change of value
 // or version. HasEnoughTimestampsToRepropose must be true.
 func (f *PrepareResult) BuildNoOpRecord() vclock.Set {
-	h := f.inheritedHeader()
+	h := f.headerForNextRecord()
 	// If the key is absent, propose a tombstone with the zero version. Readers treat that as an absent key too.
 	shown := vclock.Sibling{Tombstone: true}
 	if len(f.Siblings) > 0 && !f.IsPlain() {
@@ -149,7 +151,7 @@ func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 		// clients.
 		h.Receipts = []AppliedWriteReceipt{{Ballot: f.V[i].Stamp}}
 	}
-	noOp := vclock.Set{History: f.Add(WriteIDForBallot(f.Ballot)), Siblings: distinctVersions(WithoutWriteMissedByBallot(f.Set).Siblings)}
+	noOp := vclock.Set{History: f.Add(WriteIDForBallot(f.Ballot)), Siblings: distinctVersions(WithoutLatePlainWrite(f.Set).Siblings)}
 	for i := 0; i < min(len(noOp.Siblings), stampsPerBallot) && defences.SealSiblings; i++ {
 		shown := ToClientSibling(noOp.Siblings[i])
 		if shown.Tombstone && len(shown.Value) > 0 {
@@ -164,13 +166,13 @@ func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 	return noOp
 }
 
-// WithReplacedCausalSiblings returns the proposed record together with the causal siblings that it replaces. The proposer
+// AddBackCausalSiblings returns the proposed record together with the causal siblings that it replaces. The proposer
 // sends this form first, and removes the siblings only after Paxos has chosen the record
 // (rule: replace-when-chosen).
 //
 // A causal write may exist at only one owner. If a proposal replaced it there and then lost to another ballot, the
 // write would be gone everywhere.
-func (f *PrepareResult) WithReplacedCausalSiblings(record vclock.Set) vclock.Set {
+func (f *PrepareResult) AddBackCausalSiblings(record vclock.Set) vclock.Set {
 	if f.Chosen || !defences.Beside {
 		// The proposal need not carry the causal siblings that it replaces. A majority holds them, so a higher
 		// ballot will find them even if this proposal loses.
@@ -199,7 +201,7 @@ func (f *PrepareResult) HasEnoughTimestampsToRepropose() bool {
 // TombstoneForExpiredValues returns a record that deletes the expired values in f. The delete is not listed in
 // ValueHeader.Receipts, because no caller needs to learn its outcome.
 func (f *PrepareResult) TombstoneForExpiredValues() vclock.Set {
-	h := f.inheritedHeader()
+	h := f.headerForNextRecord()
 	h.Version = WriteIDForBallot(f.Ballot)
 	h.Expiry = true
 	return vclock.Plain(f.encodeSibling(&h, vclock.Sibling{Tombstone: true}))
@@ -218,7 +220,7 @@ func (f *PrepareResult) encodeSibling(h *ValueHeader, v vclock.Sibling) vclock.S
 // OriginatesFromWrite reports whether the given non-Paxos write is the origin of the key's current value. Either that
 // write is still the newest value, or an unbroken series of Paxos writes began by reading it.
 func (f *PrepareResult) OriginatesFromWrite(writeID vclock.Dot) bool {
-	return f.inheritedHeader().Since == writeID
+	return f.headerForNextRecord().Since == writeID
 }
 
 // MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write writeID, which has since been
@@ -228,20 +230,20 @@ func (f *PrepareResult) OriginatesFromWrite(writeID vclock.Dot) bool {
 // than writeID, or f has no header, a read cannot be ruled out and the result is true. Use OriginatesFromWrite to
 // check whether Since is writeID itself.
 func (f *PrepareResult) MayHaveReadCausalWrite(writeID vclock.Dot) bool {
-	return !hasPaxosHeader(f.Set) || writeID.Less(f.inheritedHeader().Since)
+	return !hasPaxosHeader(f.Set) || writeID.Less(f.headerForNextRecord().Since)
 }
 
 // MayIncludeWriteNewerThan reports whether a non-Paxos write newer than writeID may have contributed to the key's
 // current value.
 func (f *PrepareResult) MayIncludeWriteNewerThan(writeID vclock.Dot) bool {
-	return writeID.Less(f.inheritedHeader().Since)
+	return writeID.Less(f.headerForNextRecord().Since)
 }
 
 // MergeCausalWrite merges the prepare's result with a causal write. The write replaces all values that its writer
 // has seen, including the copies that Paxos has stored under new dots. The caller must propose the result with
 // BuildNoOpRecord.
 func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) vclock.Set {
-	return WithoutReproposalsOfSeenValues(vclock.Join(f.Set, write), seen)
+	return WithoutCopiesOfSeenValues(vclock.Join(f.Set, write), seen)
 }
 
 // HasLostCausalWrite reports whether the value of the causal write writeID has vanished. In that case f's history
@@ -283,7 +285,7 @@ func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 	// f.Floor is the newest write that replaced all older values.
 	atFloor := f.Floor == writeID
 	stillHeld := atFloor && highestBallot(f.History) == 0
-	isLateSibling := atFloor && indexOfWriteMissedByBallot(f.Set) >= 0
+	isLateSibling := atFloor && indexOfLatePlainWrite(f.Set) >= 0
 	// Determine whether another last-writer-wins write replaced writeID. If Paxos has written the key, rely on the
 	// Paxos header. The key's history could mislead, because it also lists writes that never took effect.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
@@ -338,7 +340,7 @@ type ProposedValue struct {
 }
 
 // BuildRecordAndMarkSent returns the record that writes v under f's ballot, and marks the write as sent. It is a
-// shortcut for tests. The coordinator uses a PendingRecord.
+// shortcut for tests. The coordinator uses a BatchRecordBuilder.
 func (p *Proposal) BuildRecordAndMarkSent(f *PrepareResult, v ProposedValue) vclock.Set {
 	p.MarkWriteSent(f.Ballot)
 	return p.buildRecord(f, v)
@@ -348,7 +350,7 @@ func (p *Proposal) BuildRecordAndMarkSent(f *PrepareResult, v ProposedValue) vcl
 // proposal's node.
 func (p *Proposal) buildRecord(f *PrepareResult, v ProposedValue) vclock.Set {
 	var buf receiptBuffer
-	h := f.inheritedHeaderInto(buf[:])
+	h := f.headerForNextRecordWithBuffer(buf[:])
 	h.Version = v.Dot
 	h.Expiry = v.Expiry
 	if v.Dot.IsZero() {
@@ -449,7 +451,7 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome WriteOutcome, ballot uint6
 	if !p.HasSentWrite() || !defences.Receipts {
 		return Lost, 0
 	}
-	h := f.inheritedHeader()
+	h := f.headerForNextRecord()
 	// first is the earliest attempt that may have had an effect.
 	first := WriteIDForBallot(p.sentBallots[0])
 	if h.SincePlain {
@@ -483,10 +485,10 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome WriteOutcome, ballot uint6
 	return Unknown, 0
 }
 
-// A PendingRecord lets several calls of one node share a ballot. Each call sees the writes of the calls before it.
+// A BatchRecordBuilder lets several calls of one node share a ballot. Each call sees the writes of the calls before it.
 // Only the last value is sent, so the calls take effect together or not at all. Each call uses one of the ballot's
 // timestamps as its version, so versions increase in call order.
-type PendingRecord struct {
+type BatchRecordBuilder struct {
 	// PrepareResult is the key's state as the next call in the batch will see it. Its Ballot field is reused for
 	// that call's timestamp, which may be lower than the batch's real ballot.
 	PrepareResult
@@ -505,20 +507,20 @@ const MaxBatch = stampsPerBallot
 // f.
 func (f *PrepareResult) MaxCallsInBatch() int { return int(min(f.Ballot-f.Max().Stamp, MaxBatch)) }
 
-// NewPendingRecord returns a PendingRecord that starts with the values in f. node is the proposer's ID. Entries
+// NewBatchRecordBuilder returns a BatchRecordBuilder that starts with the values in f. node is the proposer's ID. Entries
 // before oldestBallotToKeep are dropped from the header's list of applied writes.
-func NewPendingRecord(f PrepareResult, node, oldestBallotToKeep uint64) PendingRecord {
-	return PendingRecord{PrepareResult: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: oldestBallotToKeep}}
+func NewBatchRecordBuilder(f PrepareResult, node, oldestBallotToKeep uint64) BatchRecordBuilder {
+	return BatchRecordBuilder{PrepareResult: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: oldestBallotToKeep}}
 }
 
 // AssignNextCallTimestamp gives the next call in the batch the timestamp ballot - laterCallsInBatch. The calls thus
 // get increasing timestamps, and the last call gets the ballot itself.
-func (r *PendingRecord) AssignNextCallTimestamp(laterCallsInBatch int) {
+func (r *BatchRecordBuilder) AssignNextCallTimestamp(laterCallsInBatch int) {
 	r.Ballot = r.ballot - uint64(laterCallsInBatch)
 }
 
 // ApplyWrite makes v the value that the following calls see, and returns the resulting record.
-func (r *PendingRecord) ApplyWrite(v ProposedValue) vclock.Set {
+func (r *BatchRecordBuilder) ApplyWrite(v ProposedValue) vclock.Set {
 	if v.Dot.IsZero() {
 		v.Dot = WriteIDForBallot(r.Ballot)
 	}
@@ -530,11 +532,11 @@ func (r *PendingRecord) ApplyWrite(v ProposedValue) vclock.Set {
 }
 
 // HasWrite reports whether any call in the batch has written a value to r.
-func (r *PendingRecord) HasWrite() bool { return !r.lastValue.Dot.IsZero() }
+func (r *BatchRecordBuilder) HasWrite() bool { return !r.lastValue.Dot.IsZero() }
 
 // BuildFinalRecord returns the record to send. HasWrite must be true. Each call whose write is included must call
 // Proposal.MarkWriteSent.
-func (r *PendingRecord) BuildFinalRecord() vclock.Set {
+func (r *BatchRecordBuilder) BuildFinalRecord() vclock.Set {
 	if r.Max().Stamp != r.ballot {
 		// The record must carry the promised ballot as its timestamp, but the last call that wrote was assigned a
 		// lower one. Write the same value again under the ballot. The version that callers see does not change.

@@ -60,16 +60,16 @@ func DecodeWriteVisibility(rejection vclock.Dot) WriteVisibility {
 	return NeverVisible
 }
 
-// A writeHistory remembers recent writes in fixed memory. Each write has two slots, as in a Bloom filter, and is
+// A recentWriteSet remembers recent writes in fixed memory. Each write has two slots, as in a Bloom filter, and is
 // forgotten only when both are overwritten. A lookup detects when it may have forgotten a write.
-type writeHistory [1 << historySlotBits]writeHistorySlot
+type recentWriteSet [1 << recentWriteSlotBits]recentWriteSlot
 
-// A writeHistorySlot is one cell of a writeHistory, and is shared by many writes. hash identifies the write that
+// A recentWriteSlot is one cell of a recentWriteSet, and is shared by many writes. hash identifies the write that
 // was added last, since timestamps are not unique. stamp is the highest timestamp added so far, so a write with a
 // higher timestamp was certainly never added.
-type writeHistorySlot struct{ hash, stamp atomic.Uint64 }
+type recentWriteSlot struct{ hash, stamp atomic.Uint64 }
 
-const historySlotBits = 13
+const recentWriteSlotBits = 13
 
 func hashWrite(token uint64, writeID vclock.Dot) uint64 {
 	var write [16]byte
@@ -78,17 +78,17 @@ func hashWrite(token uint64, writeID vclock.Dot) uint64 {
 	return xxhash.Sum64(write[:])
 }
 
-func (h *writeHistory) slots(hash uint64) (first, second *writeHistorySlot) {
+func (h *recentWriteSet) slots(hash uint64) (first, second *recentWriteSlot) {
 	if worst.Slots {
 		return &h[hash>>63], &h[hash&1]
 	}
-	return &h[hash>>(64-historySlotBits)], &h[hash%(1<<historySlotBits)]
+	return &h[hash>>(64-recentWriteSlotBits)], &h[hash%(1<<recentWriteSlotBits)]
 }
 
-func (h *writeHistory) add(token uint64, writeID vclock.Dot) {
+func (h *recentWriteSet) add(token uint64, writeID vclock.Dot) {
 	hash := hashWrite(token, writeID)
 	first, second := h.slots(hash)
-	for _, slot := range [...]*writeHistorySlot{first, second} {
+	for _, slot := range [...]*recentWriteSlot{first, second} {
 		storeMax(&slot.stamp, writeID.Stamp)
 		slot.hash.Store(hash)
 	}
@@ -97,7 +97,7 @@ func (h *writeHistory) add(token uint64, writeID vclock.Dot) {
 	}
 }
 
-func (h *writeHistory) lookup(token uint64, writeID vclock.Dot) WriteVisibility {
+func (h *recentWriteSet) lookup(token uint64, writeID vclock.Dot) WriteVisibility {
 	hash := hashWrite(token, writeID)
 	status := NeverVisible
 	switch first, second := h.slots(hash); {
@@ -237,7 +237,7 @@ func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now fun
 	facts := writeConflict{
 		isPaxosWrite:      writeID.Strong(),
 		superseded:        !newer.IsZero(),
-		newerMayBeCausal:  !newer.IsZero() && !newer.Strong() && RetryClassOf(newer) == LowLevel,
+		newerMayBeCausal:  !newer.IsZero() && !newer.Strong() && RetryClassOfWrite(newer) == LowLevel,
 		hasHigherBallot:   promise != 0 || newer.Strong(),
 		mayHaveForgotten:  writeID.Stamp <= max(a.PromisedBallotForRange(token), a.restartStamp.Load()),
 		voted:             a.votes.has(token, writeID),

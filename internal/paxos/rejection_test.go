@@ -75,9 +75,9 @@ func TestAVoteIsRepeatedUntilAStrongWriteIsBuiltOnIt(t *testing.T) {
 }
 
 func TestTracesTellWritesOfOneStampApart(t *testing.T) {
-	var used writeHistory
+	var used recentWriteSet
 	write := vclock.Dot{Stamp: 1000, Actor: 4}
-	for other := range uint64(20 << historySlotBits) { // until every slot has the stamp
+	for other := range uint64(20 << recentWriteSlotBits) { // until every slot has the stamp
 		used.add(token+1+other, write)
 	}
 	require.Equal(t, VisibilityUnknown, used.lookup(token, write))

@@ -110,10 +110,10 @@ func hasPaxosSiblingWithVersion(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && ToClientSibling(s).Dot == d })
 }
 
-// HasMissedBallot reports whether ownerRecord reflects a Paxos ballot that the causal write in writeRecord has not
+// HasCausalWriteMissedBallot reports whether ownerRecord reflects a Paxos ballot that the causal write in writeRecord has not
 // seen (rule: missed-ballot). A ballot counts even if its value is gone from ownerRecord, because other owners may
 // still hold that value.
-func HasMissedBallot(writeRecord, ownerRecord vclock.Set) bool {
+func HasCausalWriteMissedBallot(writeRecord, ownerRecord vclock.Set) bool {
 	ballot := highestBallot(ownerRecord.History)
 	if i := paxosSiblingIndex(ownerRecord); i >= 0 {
 		// The owner's highest ballot may have been pruned from its version vector. The sibling that Paxos wrote

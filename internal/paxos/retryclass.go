@@ -2,27 +2,27 @@ package paxos
 
 import "example.com/kvstore/vclock"
 
-// A RetryClass says whether a last-writer-wins write needs a majority, and whether it may be retried with a new
+// A WriteRetryClass says whether a last-writer-wins write needs a majority, and whether it may be retried with a new
 // timestamp. It is encoded in the lowest two bits of the dot's actor, so owners need not store it separately.
-type RetryClass uint64
+type WriteRetryClass uint64
 
 const (
 	// Tentative marks a write that needs a majority. It is retried with a new timestamp if too many owners hold a
 	// newer write.
-	Tentative RetryClass = 0
+	Tentative WriteRetryClass = 0
 	// LowLevel marks a write at a consistency level below a majority, such as One. The IDs of causal writes also
 	// decode as LowLevel.
-	LowLevel RetryClass = 1
+	LowLevel WriteRetryClass = 1
 	// Final marks a majority write that needs no retry with a higher timestamp. Its timestamp already exceeds that
 	// of every write acknowledged before its call began.
-	Final RetryClass = 2
+	Final WriteRetryClass = 2
 )
 
-// RetryClassOf returns the class of the given last-writer-wins write. The result is arbitrary for writes by version
+// RetryClassOfWrite returns the class of the given last-writer-wins write. The result is arbitrary for writes by version
 // 0.3.0 or older.
-func RetryClassOf(writeID vclock.Dot) RetryClass {
+func RetryClassOfWrite(writeID vclock.Dot) WriteRetryClass {
 	if writeID.Actor&1 == 1 {
 		return LowLevel
 	}
-	return RetryClass(writeID.Actor & 2)
+	return WriteRetryClass(writeID.Actor & 2)
 }

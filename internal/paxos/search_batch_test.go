@@ -71,7 +71,7 @@ func (s *search) prepare(w *world, c, i int) (promised bool) {
 type batch struct {
 	found    PrepareResult
 	now      time.Time
-	draft    PendingRecord
+	draft    BatchRecordBuilder
 	expire   bool
 	replace  *vclock.Set
 	outcomes []outcome
@@ -122,7 +122,7 @@ func (s *search) propose(w *world, c int) {
 		return
 	}
 	p, calls := s.proposalOf(w, c), s.sharing(w, c)
-	r := batch{found: f.PrepareResult, now: s.timeOf(w, c), draft: NewPendingRecord(f.PrepareResult, p.Node, p.ReceiptsFrom)}
+	r := batch{found: f.PrepareResult, now: s.timeOf(w, c), draft: NewBatchRecordBuilder(f.PrepareResult, p.Node, p.ReceiptsFrom)}
 	for i, next := range calls {
 		r.draft.AssignNextCallTimestamp(len(calls) - 1 - i)
 		if known := s.decideIn(w, &r, next); !known {

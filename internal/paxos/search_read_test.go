@@ -133,7 +133,7 @@ func (s *search) writeBack(w *world, c, i int) bool {
 	}
 	if s.records[sending].Causal && defences.MissedBallots {
 		doubts := s.doubts(w, *o)
-		if doubts.Contested || doubts.Missed || HasMissedBallot(s.sets[sending], s.sets[o.record]) {
+		if doubts.Contested || doubts.Missed || HasCausalWriteMissedBallot(s.sets[sending], s.sets[o.record]) {
 			return false
 		}
 	}
@@ -152,7 +152,7 @@ func (s *search) confirms(w *world, o owner, record uint16) (ok bool) {
 		newer = held.Dot
 	}
 	// An owner that has voted for such a write would confirm it, but votes are left to TestSearchReadOnce.
-	mayBeStampedAgain := RetryClassOf(r.Dot) != LowLevel && r.Dot != s.first.Max()
+	mayBeStampedAgain := RetryClassOfWrite(r.Dot) != LowLevel && r.Dot != s.first.Max()
 	if !newer.IsZero() && mayBeStampedAgain {
 		return false
 	}

@@ -32,7 +32,7 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 		}
 		open := a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key),
 			&s.records[o.record], w.horizonIf(o.recorded), clock).Any()
-		voted = (!open || !defences.CausalVotes) && !HasMissedBallot(s.sets[k.sending], s.sets[o.record])
+		voted = (!open || !defences.CausalVotes) && !HasCausalWriteMissedBallot(s.sets[k.sending], s.sets[o.record])
 	})
 	if o.answers[c].given = true; w.isMajority(w.gave(c)) {
 		s.chosen(w, c)
@@ -54,7 +54,7 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 	}
 	set, _ := r.Set()
 	first, second := a.parentWrites.slots(hashWrite(token, decodeHeader(&set.Siblings[paxosSiblingIndex(set)]).Since))
-	*first, *second = writeHistorySlot{}, writeHistorySlot{}
+	*first, *second = recentWriteSlot{}, recentWriteSlot{}
 	return calls
 }
 

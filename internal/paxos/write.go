@@ -119,14 +119,14 @@ func (s WriteStep) IsFinal() bool { return s >= WriteAcknowledge }
 // NextStep returns the step that the last-writer-wins write must take.
 func (f WriteAttemptSummary) NextStep() WriteStep {
 	if f.State == Inquiring {
-		return f.stepAfterReadBack()
+		return f.nextStepAfterQuorumRead()
 	}
 	superseded := f.Verdict == replica.Restamp
 	switch {
 	case f.Verdict == replica.Done:
 		return WriteAcknowledge
 	case f.State == Tracing && (f.Preempted || superseded):
-		return f.stepAfterVisibilityCheck()
+		return f.nextStepGivenWriteVisibility()
 	case f.Preempted, f.BallotAbove:
 		return WriteInquire
 	case f.OrderedByMajority:
@@ -144,7 +144,7 @@ func (f WriteAttemptSummary) NextStep() WriteStep {
 	return WriteFail
 }
 
-func (f WriteAttemptSummary) stepAfterReadBack() WriteStep {
+func (f WriteAttemptSummary) nextStepAfterQuorumRead() WriteStep {
 	switch {
 	case !f.InHistory:
 		// The quorum read found neither the write nor a record that supersedes it. The owners rejected it only
@@ -165,7 +165,7 @@ func (f WriteAttemptSummary) stepAfterReadBack() WriteStep {
 	return f.chooseRetryOrPaxosFallback()
 }
 
-func (f WriteAttemptSummary) stepAfterVisibilityCheck() WriteStep {
+func (f WriteAttemptSummary) nextStepGivenWriteVisibility() WriteStep {
 	switch {
 	case f.Visibility == WasVisible:
 		return WriteReplicate

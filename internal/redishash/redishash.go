@@ -13,8 +13,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-func counterField(name string) crdt.Field  { return crdt.Field{Name: name, Kind: crdt.CounterKind} }
-func registerField(name string) crdt.Field { return crdt.Field{Name: name, Kind: crdt.RegisterKind} }
+func counterFieldNamed(name string) crdt.Field { return crdt.Field{Name: name, Kind: crdt.CounterKind} }
+func registerFieldNamed(name string) crdt.Field {
+	return crdt.Field{Name: name, Kind: crdt.RegisterKind}
+}
 
 // FieldNames returns the names of the hash's fields in ascending order.
 func FieldNames(hash crdt.State) []string {
@@ -29,21 +31,21 @@ func FieldNames(hash crdt.State) []string {
 
 // HasField reports whether the hash has a field with the given name.
 func HasField(hash crdt.State, name string) bool {
-	_, isRegister := hash.Field(registerField(name))
-	_, isCounter := hash.Field(counterField(name))
+	_, isRegister := hash.Field(registerFieldNamed(name))
+	_, isCounter := hash.Field(counterFieldNamed(name))
 	return isRegister || isCounter
 }
 
 // FieldValue returns a field's value, which must not be modified. It is nil only if the field does not exist.
 // FieldValue returns crdt.ErrOverflow if concurrent additions have taken a counter out of range.
 func FieldValue(hash crdt.State, name string) ([]byte, error) {
-	if register, ok := hash.Field(registerField(name)); ok {
+	if register, ok := hash.Field(registerFieldNamed(name)); ok {
 		if newest := register.Values()[0]; newest != nil {
 			return newest, nil
 		}
 		return []byte{}, nil
 	}
-	counter, ok := hash.Field(counterField(name))
+	counter, ok := hash.Field(counterFieldNamed(name))
 	if !ok {
 		return nil, nil
 	}
@@ -59,24 +61,24 @@ func FieldValue(hash crdt.State, name string) ([]byte, error) {
 func AppendSet(dst []crdt.Mutation, hash crdt.State, name string, value []byte) []crdt.Mutation {
 	n, isCount := crdt.ParseCount(value)
 	if !isCount {
-		dst = appendRemoval(dst, hash, counterField(name))
-		return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: registerField(name), Value: value})
+		dst = appendRemoval(dst, hash, counterFieldNamed(name))
+		return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: registerFieldNamed(name), Value: value})
 	}
-	dst = appendRemoval(dst, hash, registerField(name))
-	counter, _ := hash.Field(counterField(name))
+	dst = appendRemoval(dst, hash, registerFieldNamed(name))
+	counter, _ := hash.Field(counterFieldNamed(name))
 	old, err := counter.Count()
 	differenceOverflows := (n-old < n) != (old > 0)
 	if err != nil || differenceOverflows {
-		dst = appendRemoval(dst, hash, counterField(name))
+		dst = appendRemoval(dst, hash, counterFieldNamed(name))
 		old = 0
 	}
-	return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: counterField(name), Delta: n - old})
+	return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: counterFieldNamed(name), Delta: n - old})
 }
 
 // AppendDelete appends the mutations that delete a field of hash.
 func AppendDelete(dst []crdt.Mutation, hash crdt.State, name string) []crdt.Mutation {
-	dst = appendRemoval(dst, hash, counterField(name))
-	return appendRemoval(dst, hash, registerField(name))
+	dst = appendRemoval(dst, hash, counterFieldNamed(name))
+	return appendRemoval(dst, hash, registerFieldNamed(name))
 }
 
 func appendRemoval(dst []crdt.Mutation, hash crdt.State, f crdt.Field) []crdt.Mutation {

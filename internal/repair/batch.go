@@ -54,7 +54,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		}
 		// Reject hints that cannot be synced before the deadline. If they were accepted, the sender would time out
 		// and send them again, and the duplicate writes would keep a slow WAL from catching up.
-		if began.Add(r.store.Throttle.WriteDelay()).After(q.Deadline) {
+		if began.Add(r.store.Throttle.RecentWALLatency()).After(q.Deadline) {
 			q.ReplyWithStatus(replica.Overloaded)
 			return false
 		}

@@ -96,7 +96,7 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 	if err != nil {
 		return OnDemand
 	}
-	r.life.SleepUnlessStopped(min(r.requests.timeUntilAllRepairable(r.newestTimestampToCompare()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
+	r.life.SleepUnlessStopped(min(r.requests.timeUntilOldEnoughToRepair(r.newestTimestampToCompare()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
 	return afterRecovery
 }
 
@@ -222,7 +222,7 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, peerUID uint64) (finished
 		return nil
 	}
 	chunk := x.remaining
-	if chunk.Purpose == Routine && !skipsSharedPartition(v, chunk, shared) {
+	if chunk.Purpose == Routine && !omitsPartitionSharedWithPeer(v, chunk, shared) {
 		// Send nil, meaning all shared partitions, instead of listing them. If the peer has lost data in one
 		// partition, it then skips that partition. With an explicit list, the peer would reject the whole request.
 		chunk.Partitions = nil
@@ -244,9 +244,9 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, peerUID uint64) (finished
 	return finished
 }
 
-// skipsSharedPartition reports whether the anti-entropy request chunk omits a partition in shared, the partitions
+// omitsPartitionSharedWithPeer reports whether the anti-entropy request chunk omits a partition in shared, the partitions
 // that this node and its peer both own. Partitions before the starting token, chunk.From, do not count.
-func skipsSharedPartition(v *cluster.View, chunk ExchangeChunk, shared ring.Set) bool {
+func omitsPartitionSharedWithPeer(v *cluster.View, chunk ExchangeChunk, shared ring.Set) bool {
 	skipped := shared.Without(chunk.Partitions).List()
 	return skipped != nil && int(skipped[len(skipped)-1]) >= v.Ring.Partition(chunk.From)
 }
@@ -346,9 +346,9 @@ func (rs *repairRequests) markRepairedFromPeer(partitions ring.Set, uid, cutoff 
 	}
 }
 
-// timeUntilAllRepairable returns how long to wait until anti-entropy can repair all missed writes. Anti-entropy
+// timeUntilOldEnoughToRepair returns how long to wait until anti-entropy can repair all missed writes. Anti-entropy
 // ignores very recent writes, and cutoff is the newest timestamp that it would compare right now.
-func (rs *repairRequests) timeUntilAllRepairable(cutoff uint64) time.Duration {
+func (rs *repairRequests) timeUntilOldEnoughToRepair(cutoff uint64) time.Duration {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	last := cutoff
@@ -363,16 +363,16 @@ func (r *Repair) PartitionsAwaitingRepair() ring.Set {
 	return r.partitionsWithMatchingRequest(func(int, repairRequest) bool { return true })
 }
 
-// PartitionsBehindLocalOwners returns the partitions in which this node may lack writes that other owners in its data
+// PartitionsBehindOwnDataCentre returns the partitions in which this node may lack writes that other owners in its data
 // centre have. Unlike PartitionsAwaitingRepair, it ignores writes that the whole data centre missed.
-func (r *Repair) PartitionsBehindLocalOwners() ring.Set {
+func (r *Repair) PartitionsBehindOwnDataCentre() ring.Set {
 	return r.partitionsWithMatchingRequest(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
 
-// needsRepairFromRemotePeer reports whether the given peer is in another data centre, and this node has yet to
+// needsCrossDataCentreRepair reports whether the given peer is in another data centre, and this node has yet to
 // fetch missed writes from it. Until it has, this node declines the peer's periodic anti-entropy. Otherwise both
 // repairs would send the same records across the WAN.
-func (r *Repair) needsRepairFromRemotePeer(v *cluster.View, uid uint64) bool {
+func (r *Repair) needsCrossDataCentreRepair(v *cluster.View, uid uint64) bool {
 	n := v.LivePeer(uid)
 	due := func(p int, n repairRequest) bool {
 		return v.PartitionsSharedWith(uid).Has(p) && !slices.Contains(n.compared, uid)
@@ -380,9 +380,9 @@ func (r *Repair) needsRepairFromRemotePeer(v *cluster.View, uid uint64) bool {
 	return n != nil && !n.Near && r.partitionsWithMatchingRequest(due).Len() > 0
 }
 
-// markRepairedWithinDataCentre records which partitions have caught up with the local data centre. A partition has
+// markCaughtUpWithDataCentre records which partitions have caught up with the local data centre. A partition has
 // caught up once anti-entropy has run with all its other owners there.
-func (rs *repairRequests) markRepairedWithinDataCentre(v *cluster.View) {
+func (rs *repairRequests) markCaughtUpWithDataCentre(v *cluster.View) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	for p, old := range rs.mu.byPartition {
@@ -458,7 +458,7 @@ func (r *Repair) removeFinishedRepairRequests() {
 	r.requests.saving.Lock()
 	defer r.requests.saving.Unlock()
 	v := r.cluster.View()
-	r.requests.markRepairedWithinDataCentre(v)
+	r.requests.markCaughtUpWithDataCentre(v)
 	partitions := r.partitionsWithMatchingRequest(func(p int, n repairRequest) bool {
 		if !v.Held.Has(p) {
 			return true

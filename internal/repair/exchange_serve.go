@@ -49,7 +49,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	switch {
 	case o.Epoch != v.Number:
 		return nil, errs.Stale
-	case o.Patient && r.needsRepairFromRemotePeer(v, o.From):
+	case o.Patient && r.needsCrossDataCentreRepair(v, o.From):
 		return nil, errs.Overloaded
 	}
 	reserved := r.sessions.reserveSlot(deadline.Add(-r.life.MaxRequest / 2))

@@ -190,10 +190,10 @@ func (c *Claim) Held() (reservedBytes int64) {
 // Hurry sets whether later reads fail instead of waiting for memory. noWait must be set for multi-key reads, and
 // while earlier results are still in use. Such reads already hold memory, so two of them could deadlock, each
 // waiting for the other's memory.
-func (c *Claim) Hurry(noWait bool) {
+func (c *Claim) Hurry(failIfOutOfMemory bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.noWait = noWait
+	c.mu.noWait = failIfOutOfMemory
 	c.mu.granted = false
 }
 

@@ -40,8 +40,8 @@ func (k clientAuthenticator) Admit(v transport.Visitor) any {
 	return &caller
 }
 
-func (k clientAuthenticator) Refused(addr string, err error) {
-	k.TurnedAway(originOf(addr), "connection", err)
+func (k clientAuthenticator) Refused(rejectedClientAddr string, err error) {
+	k.TurnedAway(originOf(rejectedClientAddr), "connection", err)
 }
 
 func originOf(addr string) access.Origin { return access.Origin{Protocol: "client", Addr: addr} }

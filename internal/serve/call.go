@@ -131,13 +131,13 @@ func (c *clientCall) runInSession(ctx context.Context, work func(context.Context
 // reply sends p to the client. It waits if the connection's send queue is full.
 func (c *clientCall) reply(p wire.Reply) {
 	if !tryReply(c.responder, &p) {
-		c.replyInTurn(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
+		c.replyAfterBlockedCalls(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
 	}
 }
 
-// replyInTurn waits behind the other calls that are blocked on the connection's full send queue, and then runs the
+// replyAfterBlockedCalls waits behind the other calls that are blocked on the connection's full send queue, and then runs the
 // callback reply. It gives up when the client disconnects, at the client's deadline, or after MaxRequest.
-func (c *clientCall) replyInTurn(reply func(context.Context)) {
+func (c *clientCall) replyAfterBlockedCalls(reply func(context.Context)) {
 	c.conn.blockedReplies.Add(1)
 	defer c.conn.blockedReplies.Add(-1)
 	ctx, cancel := context.WithTimeout(c.conn.ctx, min(c.deadline.Sub(run.Now()), c.server.life.MaxRequest))

@@ -45,7 +45,7 @@ const (
 // read is repeated after the connection's other blocked replies have been sent.
 func (c *clientCall) serveRead() {
 	if c.conn.blockedReplies.Load() > 0 || !c.readAndTryReply() {
-		c.replyInTurn(c.readAndReplyWithRetry)
+		c.replyAfterBlockedCalls(c.readAndReplyWithRetry)
 	}
 }
 

@@ -83,7 +83,7 @@ type clientConn struct {
 	cancel         context.CancelFunc
 	running        atomic.Int64 // number of calls running on workers
 	multiStepCalls sync.Map     // maps the client's call ID to its *multiStepCall
-	subscription   atomic.Pointer[subscription]
+	subscription   atomic.Pointer[watchSubscription]
 	readBudget     *room.Budget
 	sizeEstimate   atomic.Int64 // expected size in bytes of the next value read
 	// blockedReplies counts the replies that found the send queue full. They retry one at a time, holding
@@ -120,8 +120,8 @@ func (s *Server) Drain() {
 func (s *Server) Close() { s.workers.close() }
 
 // Departed cancels the work that depends on a client connection that has closed.
-func (s *Server) Departed(tc transport.Conn) {
-	if c, ok := s.conns.LoadAndDelete(tc); ok {
+func (s *Server) Departed(closedConn transport.Conn) {
+	if c, ok := s.conns.LoadAndDelete(closedConn); ok {
 		c.(*clientConn).cancel()
 	}
 }

@@ -24,8 +24,8 @@ const (
 
 var errTooManyWatches = fmt.Errorf("%w: the client has %d watches at this node; watch groups instead of single keys", errs.Overloaded, maxWatches)
 
-// A subscription holds all the watches of one connection. A single worker goroutine owns it.
-type subscription struct {
+// A watchSubscription holds all the watches of one connection. A single worker goroutine owns it.
+type watchSubscription struct {
 	server *Server
 	caller *access.Caller
 	number uint64
@@ -71,7 +71,7 @@ func (c *clientCall) routeToSubscription() {
 	first, _, err := wire.DecodeWatchCommands(c.q.Value)
 	s := c.conn.subscription.Load()
 	if c.q.Op == wire.Subscribe && err == nil && first && (s == nil || s.number < c.q.Number) {
-		next := &subscription{
+		next := &watchSubscription{
 			server:   c.server,
 			caller:   c.conn.caller,
 			number:   c.q.Number,
@@ -94,7 +94,7 @@ func (c *clientCall) routeToSubscription() {
 	}
 }
 
-func (s *subscription) enqueueCall(c *clientCall) (accepted bool) {
+func (s *watchSubscription) enqueueCall(c *clientCall) (accepted bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.ended || len(s.calls) == cap(s.calls) {
@@ -106,7 +106,7 @@ func (s *subscription) enqueueCall(c *clientCall) (accepted bool) {
 
 // serve handles the subscription's requests until the client ends or replaces the subscription, goes idle or
 // disconnects, or the node closes.
-func (s *subscription) serve(first *clientCall) {
+func (s *watchSubscription) serve(first *clientCall) {
 	defer s.end()
 	timer := time.NewTimer(subscriptionIdleTimeout)
 	defer timer.Stop()
@@ -153,7 +153,7 @@ func (s *subscription) serve(first *clientCall) {
 
 // serveListenOrSubscribe stores a Listen request to be answered later, or executes a Subscribe request. It returns
 // false if the subscription should end.
-func (s *subscription) serveListenOrSubscribe(c *clientCall) (keepServing bool) {
+func (s *watchSubscription) serveListenOrSubscribe(c *clientCall) (keepServing bool) {
 	if c.q.Op == wire.Listen && s.listener == nil {
 		s.listener = c
 		s.listenedAt = run.Now()
@@ -185,7 +185,7 @@ func (s *subscription) serveListenOrSubscribe(c *clientCall) (keepServing bool) 
 	return len(steps) > 0
 }
 
-func (s *subscription) beginWatch(step wire.WatchCommand) {
+func (s *watchSubscription) beginWatch(step wire.WatchCommand) {
 	w := &servedWatch{id: step.Watch, filter: step.KeyFilter, wantsUpdate: true, refusal: authorizeWatch(s.caller, step.KeyFilter)}
 	if w.refusal == nil && len(s.watches) >= maxWatches {
 		w.refusal = errTooManyWatches
@@ -198,7 +198,7 @@ func (s *subscription) beginWatch(step wire.WatchCommand) {
 }
 
 // reauthorizeWatches ends the watches that the grants no longer allow.
-func (s *subscription) reauthorizeWatches() {
+func (s *watchSubscription) reauthorizeWatches() {
 	for _, w := range s.watches {
 		if w.refusal != nil {
 			continue
@@ -213,7 +213,7 @@ func (s *subscription) reauthorizeWatches() {
 	}
 }
 
-func (s *subscription) removeWatch(w *servedWatch) {
+func (s *watchSubscription) removeWatch(w *servedWatch) {
 	delete(s.watches, w.id)
 	w.wantsUpdate = false
 	if w.watcher != nil {
@@ -222,7 +222,7 @@ func (s *subscription) removeWatch(w *servedWatch) {
 }
 
 // queueWatchForPolling queues w to be polled for updates. It may be called from any goroutine, and does not block.
-func (s *subscription) queueWatchForPolling(w *servedWatch) {
+func (s *watchSubscription) queueWatchForPolling(w *servedWatch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !w.woken {
@@ -232,7 +232,7 @@ func (s *subscription) queueWatchForPolling(w *servedWatch) {
 	s.news.Set()
 }
 
-func (s *subscription) nextWatchToPoll() (w *servedWatch) {
+func (s *watchSubscription) nextWatchToPoll() (w *servedWatch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.mu.woken) == 0 {
@@ -246,7 +246,7 @@ func (s *subscription) nextWatchToPoll() (w *servedWatch) {
 }
 
 // encodePendingUpdates encodes the watch updates that the client is waiting for. It stops when the reply is full.
-func (s *subscription) encodePendingUpdates() (body []byte) {
+func (s *watchSubscription) encodePendingUpdates() (body []byte) {
 	for len(body) < maxUpdateBytes {
 		w := s.nextWatchToPoll()
 		if w == nil {
@@ -262,7 +262,7 @@ func (s *subscription) encodePendingUpdates() (body []byte) {
 
 // pollWatch returns the next update of w, limited to about bytesLeft bytes. ok is false if there is no update or
 // the client has not asked for one.
-func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.WatchUpdate, ok bool) {
+func (s *watchSubscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.WatchUpdate, ok bool) {
 	n.Watch = w.id
 	n.Err = w.refusal
 	ok = w.wantsUpdate
@@ -294,7 +294,7 @@ func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.WatchUpd
 }
 
 // end closes the watches and fails all unanswered requests.
-func (s *subscription) end() {
+func (s *watchSubscription) end() {
 	for _, w := range s.watches {
 		s.removeWatch(w)
 	}

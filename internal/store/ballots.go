@@ -83,15 +83,15 @@ func (b *PaxosPromises) restorePromisesAfterRestart() {
 // Until this call, the acceptor uses an estimate of when the previous process exited (Clock.PreviousRunEnd). The
 // estimate can be far too late, because it comes from a timestamp limit that the clock saves in advance. It can
 // also be too early, if an idle node accepted a write just before crashing.
-func (b *PaxosPromises) RecordProcessStart(ago time.Duration) {
+func (b *PaxosPromises) RecordProcessStart(uptime time.Duration) {
 	if !b.restarted.Load() {
 		return
 	}
 	s := b.store
-	began := s.Clock.TimestampAtNowPlus(-ago)
+	began := s.Clock.TimestampAtNowPlus(-uptime)
 	b.SetRestartTimestamp(began)
 	if !s.Place().Alone() {
-		s.Watermark.recordRestart(ago, max(began, s.Clock.Last()))
+		s.Watermark.recordRestart(uptime, max(began, s.Clock.Last()))
 	}
 }
 
@@ -191,9 +191,9 @@ func (b *PaxosPromises) AdmitPrepare(epoch, token, ballot uint64) (status replic
 	return replica.OK, 0
 }
 
-// endStaleLeases ends the Paxos leases on keys whose owners have changed since the old epoch, which may be nil.
+// endLeasesOfMovedKeys ends the Paxos leases on keys whose owners have changed since the old epoch, which may be nil.
 // Waiting for such a lease is pointless, because its holder's proposal would be rejected for its outdated epoch.
-func (b *PaxosPromises) endStaleLeases(old *Place) {
+func (b *PaxosPromises) endLeasesOfMovedKeys(old *Place) {
 	if old == nil {
 		return
 	}
@@ -225,7 +225,7 @@ func (b *PaxosPromises) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerDotForReadRepair decides whether to warn a reader that the write d, which it is repairing, has already been
+// overwriteToReportToReader decides whether to warn a reader that the write d, which it is repairing, has already been
 // overwritten on this node. The parameter newer identifies the overwriting write, or is zero. A warning is needed
 // only if d's coordinator may still retry d. The result is the overwriting write's dot, or zero for no warning.
 //
@@ -233,8 +233,8 @@ func (b *PaxosPromises) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.
 //  1. One read returns d's value, and a second read returns the newer value.
 //  2. The original request to write d reaches this node late, and is rejected.
 //  3. The coordinator retries d with a higher timestamp, and a third read returns d's value again.
-func (b *PaxosPromises) newerDotForReadRepair(token uint64, d, newer vclock.Dot) vclock.Dot {
-	retryClass := paxos.RetryClassOf(d)
+func (b *PaxosPromises) overwriteToReportToReader(token uint64, d, newer vclock.Dot) vclock.Dot {
+	retryClass := paxos.RetryClassOfWrite(d)
 	mayBeStampedAgain := !d.Strong() && retryClass != paxos.LowLevel
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
 		return vclock.Dot{}

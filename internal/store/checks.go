@@ -20,20 +20,20 @@ type writeID struct {
 
 // These types are the keys under which simulation tests record the history of writes (see invariants.GhostState).
 type (
-	// writeWasSubmittedKey records that some node has submitted the write to its WAL.
-	writeWasSubmittedKey writeID
+	// writeSubmittedFact records that some node has submitted the write to its WAL.
+	writeSubmittedFact writeID
 	// valueHashMapKey is the map key for the hash of a write's value, which must be the same at all replicas.
 	valueHashMapKey writeID
-	// writeWasNewestKey records that a write was at some point the newest version at an owner.
-	writeWasNewestKey struct {
+	// writeWasNewestFact records that a write was at some point the newest version at an owner.
+	writeWasNewestFact struct {
 		store *Store
 		writeID
 	}
-	// writeWasPaxosInputKey records that Paxos built on this write, and that the result became the newest version
+	// paxosBuiltOnWriteFact records that Paxos built on this write, and that the result became the newest version
 	// at a replica.
-	writeWasPaxosInputKey writeWasNewestKey
-	// writeArrivedSupersededKey records that a replica already had a newer version of the key when the write arrived.
-	writeArrivedSupersededKey writeWasNewestKey
+	paxosBuiltOnWriteFact writeWasNewestFact
+	// supersededOnArrivalFact records that a replica already had a newer version of the key when the write arrived.
+	supersededOnArrivalFact writeWasNewestFact
 	// newestWriteMapKey is the map key for a replica's newest non-causal write to a token. The map key changes
 	// after each data loss or epoch change, because either may remove that write.
 	newestWriteMapKey struct {
@@ -66,7 +66,7 @@ func (s *Store) assertDotIsUnique(w *WriteBatch, rec *lsm.Record) {
 		return
 	}
 	write := writeID{rec.Token, rec.Max}
-	ghost.RecordFact(writeWasSubmittedKey(write))
+	ghost.RecordFact(writeSubmittedFact(write))
 	if w.Source != replica.Fresh || rec.Kind == lsm.Causal {
 		return
 	}
@@ -74,7 +74,7 @@ func (s *Store) assertDotIsUnique(w *WriteBatch, rec *lsm.Record) {
 	first, _ := ghost.LoadOrStore(valueHashMapKey(write), content)
 	invariants.Check(first == content, "one-dot", "%q has two values under the dot %v", string(rec.Key), rec.Max)
 	if _, highest := s.highestStoredDot(rec.Token); rec.Max.Less(highest) {
-		ghost.RecordFact(writeArrivedSupersededKey{s, write})
+		ghost.RecordFact(supersededOnArrivalFact{s, write})
 	}
 }
 
@@ -85,20 +85,20 @@ func (s *Store) assertReplyMatchesHistory(w *WriteBatch, rec *lsm.Record, accept
 	if ghost == nil {
 		return
 	}
-	here := writeWasNewestKey{s, writeID{rec.Token, rec.Max}}
-	if accepted.needsRetryTracking && rec.Kind != lsm.Causal && !s.Damage.NeedsRecovery() {
+	here := writeWasNewestFact{s, writeID{rec.Token, rec.Max}}
+	if accepted.trackVisibility && rec.Kind != lsm.Causal && !s.Damage.NeedsRecovery() {
 		s.assertSupersedingVersionIsCorrect(ghost, rec)
 	}
 	if w.Source == replica.Fresh && answer.Strong() {
 		use := paxos.DecodeWriteVisibility(answer)
-		deniesBase := use == paxos.NeverVisible && ghost.HasFact(writeWasPaxosInputKey(here))
+		deniesBase := use == paxos.NeverVisible && ghost.HasFact(paxosBuiltOnWriteFact(here))
 		invariants.Check(!deniesBase, "plain-once", "says that %v is unused, but has held a strong write that began with it", rec.Max)
 		deniesRecord := use == paxos.SupersededUnseen && ghost.HasFact(here)
 		invariants.Check(!deniesRecord, "receipts", "says that %v was overtaken, but has had it as its newest", rec.Max)
 	}
 	if rec.Newer.IsZero() {
 		ghost.RecordFact(here)
-		ghost.RecordFact(writeWasPaxosInputKey{s, writeID{rec.Token, accepted.parent}})
+		ghost.RecordFact(paxosBuiltOnWriteFact{s, writeID{rec.Token, accepted.parent}})
 	}
 	name, highest := s.highestStoredDot(rec.Token)
 	if rec.Kind != lsm.Causal && name.generation == w.checksums.generation && highest.Less(rec.Max) {
@@ -111,11 +111,11 @@ func (s *Store) assertReplyMatchesHistory(w *WriteBatch, rec *lsm.Record, accept
 // reported a version that does not exist, the coordinator would repeat a write that has already taken effect.
 func (s *Store) assertSupersedingVersionIsCorrect(ghost *invariants.GhostState, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
-		late := ghost.HasFact(writeArrivedSupersededKey{s, writeID{rec.Token, rec.Max}})
+		late := ghost.HasFact(supersededOnArrivalFact{s, writeID{rec.Token, rec.Max}})
 		invariants.Check(!late, "superseded", "takes %v for its newest, but has stored a higher dot", rec.Max)
 		return
 	}
-	exists := ghost.HasFact(writeWasSubmittedKey{rec.Token, rec.Newer})
+	exists := ghost.HasFact(writeSubmittedFact{rec.Token, rec.Newer})
 	invariants.Check(exists, "plain-once", "objects to %v with %v, which is no write of that key", rec.Max, rec.Newer)
 }
 

@@ -52,7 +52,7 @@ type LocalNode struct {
 
 // LastWriterWinsActor returns the writer ID for a last-writer-wins write. Its low two bits tell replicas whether the write
 // may be retried with a new timestamp.
-func (s *LocalNode) LastWriterWinsActor(retryClass paxos.RetryClass) (writerID uint64) {
+func (s *LocalNode) LastWriterWinsActor(retryClass paxos.WriteRetryClass) (writerID uint64) {
 	return s.Actor&^3 | uint64(retryClass)
 }
 

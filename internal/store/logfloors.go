@@ -13,7 +13,7 @@ import (
 
 const (
 	// keyLogFloors is the system key that tells a restarted node how old its unarchived records can be. It holds a
-	// savedTimestampBounds as JSON.
+	// savedUnarchivedBounds as JSON.
 	keyLogFloors = "archive/floors"
 	// keyLateWrite is the prefix of the system keys that record the arrival of writes with old timestamps, such as
 	// delivered hints. The suffix gives the age: after a crash, "archive/late/10" makes the upload to the archive
@@ -55,7 +55,7 @@ type UnarchivedTimestampBounds struct {
 	saved  []UnarchivedTimestampBound
 }
 
-type savedTimestampBounds struct {
+type savedUnarchivedBounds struct {
 	// Starts is the node's start count when this struct was saved. Only the very next start may trust the timestamp
 	// bounds. A run in between may have stored older records without lowering the bounds.
 	Starts uint64
@@ -68,7 +68,7 @@ func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 	s := l.store
 	l.saving.Lock()
 	defer l.saving.Unlock()
-	var state savedTimestampBounds
+	var state savedUnarchivedBounds
 	err := json.Unmarshal(s.Keys.Get(keyLogFloors), &state)
 	if err != nil || state.Starts+1 != s.Self.Starts || s.Damage.NeedsRecovery() {
 		return nil
@@ -137,7 +137,7 @@ func (l *UnarchivedTimestampBounds) deleteAll() error {
 }
 
 func (l *UnarchivedTimestampBounds) writeLocked() error {
-	text, _ := json.Marshal(savedTimestampBounds{l.store.Self.Starts, l.saved}) // Marshaling this struct cannot fail.
+	text, _ := json.Marshal(savedUnarchivedBounds{l.store.Self.Starts, l.saved}) // Marshaling this struct cannot fail.
 	return l.store.Keys.Set(BytesKeyUpdate(keyLogFloors, text))
 }
 
@@ -156,4 +156,4 @@ func appendLateWriteMarker(batch []lsm.Record, threshold uint64) []lsm.Record {
 	return append(batch, systemKeyRecord(marker, lsm.Value, threshold))
 }
 
-func lateWriteMarkerKey(magnitude int) string { return keyLateWrite + strconv.Itoa(magnitude) }
+func lateWriteMarkerKey(log2Age int) string { return keyLateWrite + strconv.Itoa(log2Age) }

@@ -257,7 +257,7 @@ func (m *PartitionMoves) MarkPartitionsReceived(
 	// majority might otherwise include no node that knows of a promise.
 	if defences.MoveBlanket {
 		stamp := max(s.Clock.Last(), s.Clock.TimestampAtNowPlus(0))
-		if err := s.Ballots.raiseRangePromisesLocked(done, stamp, s.Place().mayNewOwnersDiverge(done)); err != nil {
+		if err := s.Ballots.raiseRangePromisesLocked(done, stamp, s.Place().mayNewOwnersGetDifferentData(done)); err != nil {
 			return err
 		}
 	}

@@ -9,9 +9,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An OutboxEntry is a record in the outbox, the key range in which this node stores hints for other nodes. Only package
+// An HintEntry is a record in the outbox, the key range in which this node stores hints for other nodes. Only package
 // hints uses it.
-type OutboxEntry struct {
+type HintEntry struct {
 	Key, Value []byte
 	// Version rises with each write of the key.
 	Version uint64
@@ -20,24 +20,24 @@ type OutboxEntry struct {
 }
 
 // Size returns the number of bytes that the entry counts towards Options.HintBytes.
-func (e *OutboxEntry) Size() (bytes int64) { return int64(len(e.Key) + len(e.Value)) }
+func (e *HintEntry) Size() (bytes int64) { return int64(len(e.Key) + len(e.Value)) }
 
-// outboxToken hashes the key of a stored hint into the token range that is reserved for hints. The engine's filters
+// hintKeyToken hashes the key of a stored hint into the token range that is reserved for hints. The engine's filters
 // and record cache work by token, so they would be useless if all hints shared one.
-func outboxToken(key []byte) uint64 {
+func hintKeyToken(key []byte) uint64 {
 	return min(lsm.FirstSystemToken+lsm.Token(key)>>32, lsm.SystemToken-1)
 }
 
-// ReadOutbox reads one entry.
-func (s *Store) ReadOutbox(key []byte) (OutboxEntry, error) {
-	rec, found, err := s.tree.ReadToken(outboxToken(key), key)
+// ReadHintEntry reads one entry.
+func (s *Store) ReadHintEntry(key []byte) (HintEntry, error) {
+	rec, found, err := s.tree.ReadToken(hintKeyToken(key), key)
 	present := err == nil && found && rec.Kind == lsm.Value
-	return OutboxEntry{Key: key, Value: rec.Value, Version: rec.Max.Stamp, Present: present}, err
+	return HintEntry{Key: key, Value: rec.Value, Version: rec.Max.Stamp, Present: present}, err
 }
 
-// ScanOutbox iterates over the live entries. Each entry is valid only until the next iteration. After an outage the
+// ScanHintEntries iterates over the live entries. Each entry is valid only until the next iteration. After an outage the
 // scan may have to skip one tombstone per delivered hint, so it pauses periodically to yield to client requests.
-func (s *Store) ScanOutbox(yield func(OutboxEntry, error) bool) {
+func (s *Store) ScanHintEntries(yield func(HintEntry, error) bool) {
 	const pauseEvery = 256
 	// Limit the total time that the scan pauses, because new hints have to wait until it ends.
 	const maxPaused = 100 * time.Millisecond
@@ -55,22 +55,22 @@ func (s *Store) ScanOutbox(yield func(OutboxEntry, error) bool) {
 			continue
 		}
 		passed = 0
-		if !yield(OutboxEntry{rec.Key, rec.Value, rec.Max.Stamp, true}, err) {
+		if !yield(HintEntry{rec.Key, rec.Value, rec.Max.Stamp, true}, err) {
 			return
 		}
 	}
 }
 
-// WriteOutbox stores and deletes entries with a single sync. Each entry must carry the Version last read for its
+// WriteHintEntries stores and deletes entries with a single sync. Each entry must carry the Version last read for its
 // key.
-func (s *Store) WriteOutbox(entries []OutboxEntry) error {
+func (s *Store) WriteHintEntries(entries []HintEntry) error {
 	if len(entries) == 0 {
 		return nil
 	}
 	batch := make([]lsm.Record, len(entries))
 	for i, e := range entries {
 		dot := vclock.Dot{Stamp: e.Version + 1}
-		batch[i] = lsm.Record{Token: outboxToken(e.Key), Key: e.Key, Min: dot, Max: dot, Kind: lsm.Tombstone}
+		batch[i] = lsm.Record{Token: hintKeyToken(e.Key), Key: e.Key, Min: dot, Max: dot, Kind: lsm.Tombstone}
 		if e.Present {
 			batch[i].Kind = lsm.Value
 			batch[i].Value = e.Value

@@ -18,18 +18,18 @@ func TestScanOutboxPauses(t *testing.T) {
 		const entries, presentEvery = 80_000, 400
 		paused := func(s *Store, busy bool) time.Duration {
 			for from := 0; from < entries; from += presentEvery {
-				batch := make([]OutboxEntry, presentEvery)
+				batch := make([]HintEntry, presentEvery)
 				for i := range batch {
-					batch[i] = OutboxEntry{Key: fmt.Append(nil, from+i), Present: i == 0}
+					batch[i] = HintEntry{Key: fmt.Append(nil, from+i), Present: i == 0}
 				}
-				require.NoError(t, s.WriteOutbox(batch))
+				require.NoError(t, s.WriteHintEntries(batch))
 			}
 			began, found := time.Now(), 0
 			if busy {
 				s.Throttle.RecordWriteStart(began, []lsm.Record{{}})
 				s.Throttle.RecordWriteEnd(began, []lsm.Record{{}}, nil)
 			}
-			for _, err := range s.ScanOutbox {
+			for _, err := range s.ScanHintEntries {
 				require.NoError(t, err)
 				time.Sleep(time.Millisecond) // its work
 				found++

@@ -74,9 +74,9 @@ func (pl *Place) canRecoverWithoutAllOwners(partitions ring.Set) bool {
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool { return len(pl.Ring.Owners(int(p))) > 3 })
 }
 
-// mayNewOwnersDiverge reports whether two new owners of one of the partitions may end up with different data. That
+// mayNewOwnersGetDifferentData reports whether two new owners of one of the partitions may end up with different data. That
 // happens if an old owner is declared lost after one new owner has copied its data, but before the other has.
-func (pl *Place) mayNewOwnersDiverge(partitions ring.Set) bool {
+func (pl *Place) mayNewOwnersGetDifferentData(partitions ring.Set) bool {
 	isLost := func(member int32) bool { return pl.Standing(int(member)).Lost }
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool {
 		return len(pl.Pullers(int(p))) > 1 && slices.ContainsFunc(pl.Ring.Owners(int(p)), isLost)
@@ -323,7 +323,7 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, protocolState []byte, pu
 	}
 	// Wake the Paxos prepares that are queued behind a proposer from the old epoch. Defer this until the new epoch
 	// is installed, because prepares are rejected during the installation.
-	defer s.Ballots.endStaleLeases(old)
+	defer s.Ballots.endLeasesOfMovedKeys(old)
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	s.Horizons.table.CompareAndSwap(nil, newHorizonTable(place.Ring.Partitions()))

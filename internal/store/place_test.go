@@ -36,6 +36,6 @@ func TestPullMayLack(t *testing.T) {
 	} {
 		e := &topology.Epoch{Members: members, Ring: ownedBy(0, 1, 2), Move: &topology.Move{To: c.to}, Standings: make([]topology.Standing, len(members))}
 		e.Standings[1].Lost = c.lost
-		require.Equal(t, c.want, (&Place{Epoch: e}).mayNewOwnersDiverge(e.Ring.NewSet(0)), name)
+		require.Equal(t, c.want, (&Place{Epoch: e}).mayNewOwnersGetDifferentData(e.Ring.NewSet(0)), name)
 	}
 }

@@ -94,7 +94,7 @@ func (s *Store) visitInMemory(token uint64, key []byte, assessUncertainty bool, 
 		if assessUncertainty {
 			c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
 		}
-		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
+		c.MayHaveExpired = s.Watermark.MayBeRevivedByRestart(&c.Record)
 		if invariants.Enabled {
 			check.assertNotStale(&c)
 		}
@@ -131,7 +131,7 @@ func (s *Store) VisitManyInMemory(tokens []uint64, keys [][]byte, use func(i int
 		}
 		c.Horizon = HorizonDot(horizons[i])
 		c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, tokens[i], keys[i], &c.Record, c.Horizon.Stamp, run.Now)
-		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
+		c.MayHaveExpired = s.Watermark.MayBeRevivedByRestart(&c.Record)
 		if invariants.Enabled {
 			checks[i].assertNotStale(&c)
 		}
@@ -176,7 +176,7 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 			c.Record = ToReplicaRecord(rec)
 		}
 		c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
-		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
+		c.MayHaveExpired = s.Watermark.MayBeRevivedByRestart(&c.Record)
 		if invariants.Enabled {
 			check.assertNotStale(&c)
 		}

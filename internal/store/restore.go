@@ -199,9 +199,9 @@ func (l *RestoreProgress) resumeLoading(place *Place) error {
 	return s.Keys.setOrDeferIfDiskFull(SystemKeyUpdate{keyLoading, place.Ring.NewSet()})
 }
 
-// Ingest stores the records that the fill callback adds, and then marks the partitions that it returns as restored.
+// LoadPartitions stores the records that the fill callback adds, and then marks the partitions that it returns as restored.
 // After a crash between the two steps they are loaded again, which is harmless. Ingest may be called concurrently.
-func (l *RestoreProgress) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
+func (l *RestoreProgress) LoadPartitions(fill func(*lsm.Intake) (ring.Set, error)) error {
 	s := l.store
 	var loaded ring.Set
 	err := s.tree.Import(func(in *lsm.Intake) (err error) {

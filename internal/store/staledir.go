@@ -48,9 +48,9 @@ func (f staleDirState) encodeAsKeyUpdate() SystemKeyUpdate {
 	return SystemKeyUpdate{keyStaleDir, b}
 }
 
-// withoutStaleMarkers returns the damaged ranges in which data was really lost. An outdated directory is also marked
+// rangesWithRealDataLoss returns the damaged ranges in which data was really lost. An outdated directory is also marked
 // as damaged, to trigger recovery, and those marks are left out.
-func (f staleDirState) withoutStaleMarkers(damaged []lsm.Range) []lsm.Range {
+func (f staleDirState) rangesWithRealDataLoss(damaged []lsm.Range) []lsm.Range {
 	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.staleMarkers, r.File) })
 }
 
@@ -65,7 +65,7 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	place := s.Place()
 	former := s.loadStaleDirState()
 	incomplete := partitionsInRanges(place, damaged)
-	lost := partitionsInRanges(place, former.withoutStaleMarkers(damaged))
+	lost := partitionsInRanges(place, former.rangesWithRealDataLoss(damaged))
 	for p := range former.horizons {
 		switch {
 		case lost.Has(p):
@@ -95,7 +95,7 @@ func (h *GCHorizons) LastValidGCHorizons() []vclock.Dot {
 // writes.
 func (s *Store) partitionsMissingSyncedData(damaged []lsm.Range) ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
-	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().withoutStaleMarkers(damaged), unsynced))
+	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().rangesWithRealDataLoss(damaged), unsynced))
 }
 
 // markDirectoryStale marks all partitions as missing data. It also saves a copy of their tombstone GC horizons,

@@ -165,7 +165,7 @@ func TestOutboxTokens(t *testing.T) {
 	seen := map[uint64]bool{}
 	for i := range uint64(1000) {
 		hint := replica.Hint{Target: 1, KeyRecord: replica.KeyRecord{Key: []byte{byte(i), byte(i >> 8)}}}
-		token := outboxToken(hint.StoreKey())
+		token := hintKeyToken(hint.StoreKey())
 		require.True(t, LastToken < token && token < lsm.SystemToken)
 		require.Less(t, lsm.Token(hint.StoreKey()), uint64(lsm.FirstSystemToken))
 		seen[token] = true

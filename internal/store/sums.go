@@ -123,7 +123,7 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 		if !all[i].Known {
 			nonce = unknown
 		}
-		all[i].Sum = all[i].Sum.Plus(sums.InitialSum(all[i].Partition, horizons[i], nonce))
+		all[i].Sum = all[i].Sum.Plus(sums.InitialPartitionChecksum(all[i].Partition, horizons[i], nonce))
 	}
 	return all
 }

@@ -19,7 +19,7 @@ import (
 type ExpiryWatermark struct {
 	life    *run.Lifecycle
 	current atomic.Pointer[expiredTTLDeadline]
-	lost    atomic.Pointer[restartExpiryWindow]
+	lost    atomic.Pointer[ttlDeadlinesNearRestart]
 }
 
 // An expiredTTLDeadline is a TTL deadline that has passed on some member's clock, and how long to remember it.
@@ -28,10 +28,10 @@ type expiredTTLDeadline struct {
 	keepUntil time.Time // when every clock will have passed the deadline, in monotonic time
 }
 
-// restartExpiryWindow identifies the values whose TTL ends within MaxClockOffset of this node's restart. Before the
+// ttlDeadlinesNearRestart identifies the values whose TTL ends within MaxClockOffset of this node's restart. Before the
 // restart, the node may have reported such a value as expired because a peer's clock was ahead of its own. After
 // the restart, the value could look live again by the local clock.
-type restartExpiryWindow struct {
+type ttlDeadlinesNearRestart struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
 	maxStamp                 uint64    // upper bound on the timestamps of writes made before this node restarted
 	keepUntil                time.Time // when the local clock will have passed maxDeadline, in monotonic time
@@ -86,7 +86,7 @@ func (w *ExpiryWatermark) Raise(deadlineMillis int64, now time.Time) (accepted b
 func (w *ExpiryWatermark) recordRestart(ago time.Duration, maxStamp uint64) {
 	began := w.life.Clock().Add(-ago)
 	offset := w.life.MaxClockOffset
-	w.lost.Store(&restartExpiryWindow{
+	w.lost.Store(&ttlDeadlinesNearRestart{
 		minDeadline: began.Add(-offset).UnixMilli(),
 		maxDeadline: began.Add(offset).UnixMilli(),
 		maxStamp:    maxStamp,
@@ -101,10 +101,10 @@ func (w *ExpiryWatermark) MayHaveBeenLostInRestart() bool {
 	return lost != nil && run.Since(lost.keepUntil) <= 0
 }
 
-// MayHaveForgottenExpiry reports whether a restart may have made an expired value in r look live again. A node
+// MayBeRevivedByRestart reports whether a restart may have made an expired value in r look live again. A node
 // expires a value early if a member with a faster clock has done so, but remembers that only in memory. The risk
 // ends MaxClockOffset after the restart.
-func (w *ExpiryWatermark) MayHaveForgottenExpiry(r *replica.Record) bool {
+func (w *ExpiryWatermark) MayBeRevivedByRestart(r *replica.Record) bool {
 	return w.lost.Load() != nil && w.mayHaveExpiredBeforeRestart(r)
 }
 

@@ -78,18 +78,18 @@ type WriteBatch struct {
 // An acceptedRecord holds the facts about a record that are needed once its WAL write completes. They are extracted
 // in advance, because the caller may have reused the record's memory by then.
 type acceptedRecord struct {
-	index              int              // index in WriteBatch.Records
-	needsRetryTracking bool             // a coordinator may need to know whether readers could see this write
-	parent             vclock.Dot       // for a Paxos write, the ID of the last-writer-wins write that it was computed from
-	paxosSibling       vclock.Dot       // if a causal record includes a version written by Paxos, that version's ID
-	promise            paxos.PromiseRef // for a Paxos write, the promise of its key
+	index           int              // index in WriteBatch.Records
+	trackVisibility bool             // a coordinator may need to know whether readers could see this write
+	parent          vclock.Dot       // for a Paxos write, the ID of the last-writer-wins write that it was computed from
+	paxosSibling    vclock.Dot       // if a causal record includes a version written by Paxos, that version's ID
+	promise         paxos.PromiseRef // for a Paxos write, the promise of its key
 }
 
 // addToBatch adds rec, the engine form of w.Records[i], to the batch.
 func (s *Store) addToBatch(w *WriteBatch, i int, rec *lsm.Record) {
-	needsRetryTracking := s.needsRetryTracking(w, rec)
-	n := acceptedRecord{index: i, needsRetryTracking: needsRetryTracking}
-	if needsRetryTracking && rec.Max.Strong() {
+	trackVisibility := s.mustTrackReadVisibility(w, rec)
+	n := acceptedRecord{index: i, trackVisibility: trackVisibility}
+	if trackVisibility && rec.Max.Strong() {
 		n.parent = paxos.ParentWriteID(&w.Records[i].Record)
 		n.promise = s.Ballots.FindPromise(rec.Token, rec.Key)
 	}
@@ -98,7 +98,7 @@ func (s *Store) addToBatch(w *WriteBatch, i int, rec *lsm.Record) {
 	}
 	// The engine's fast check for a newer version of the key has false positives, so ask for an exact lookup. A
 	// coordinator that was wrongly told "superseded" could retry the write and apply it twice.
-	rec.Exact = needsRetryTracking && defences.ExactNewer
+	rec.Exact = trackVisibility && defences.ExactNewer
 	w.batch = append(w.batch, *rec)
 	w.accepted = append(w.accepted, n)
 }
@@ -153,7 +153,7 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 			}
 		}
 		if w.Source == replica.WrittenBack && len(w.Records) == 1 {
-			answered := s.ackReadRepairFromMemory(w, &rec)
+			answered := s.ackReadRepairIfInMemory(w, &rec)
 			if answered {
 				return Handled
 			}
@@ -176,13 +176,13 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 	return Handled
 }
 
-// needsRetryTracking reports whether this node must track rec's visibility to readers. Before a coordinator retries
+// mustTrackReadVisibility reports whether this node must track rec's visibility to readers. Before a coordinator retries
 // a write with a new timestamp, it needs to know whether the first attempt was ever the key's newest version. If
 // so, a reader may have seen it, and the retry could apply the write twice (rule: plain-once).
 //
 // Only last-writer-wins and Paxos writes are tracked. A copy that arrives through repair is tracked too, unless the
 // client's call has already timed out.
-func (s *Store) needsRetryTracking(w *WriteBatch, rec *lsm.Record) bool {
+func (s *Store) mustTrackReadVisibility(w *WriteBatch, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
 	}
@@ -214,7 +214,7 @@ func (s *Store) ApplyWriteAndWait(w *WriteBatch) error {
 // joining an empty cluster, and NoSpace if a full disk blocks writes. After it has returned OK, this node no longer
 // counts as empty.
 func (s *Store) CheckAcceptsWrites() replica.Status {
-	s.Clock.MarkInUse()
+	s.Clock.RecordWriteActivity()
 	asyncNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
 	if asyncNotRecorded && !s.Place().Alone() {
 		// The disk is so full that the node could not yet record that it syncs asynchronously. Reject writes until
@@ -279,9 +279,9 @@ func (s *Store) validateRecord(place *Place, w *WriteBatch, r *replica.KeyRecord
 	return rec, replica.OK
 }
 
-// ackReadRepairFromMemory completes a read repair without writing if its record is already stored or being written, and
+// ackReadRepairIfInMemory completes a read repair without writing if its record is already stored or being written, and
 // reports whether it did. Such redundant repairs are common, because a read does not query all owners.
-func (s *Store) ackReadRepairFromMemory(w *WriteBatch, rec *lsm.Record) (acked bool) {
+func (s *Store) ackReadRepairIfInMemory(w *WriteBatch, rec *lsm.Record) (acked bool) {
 	if s.Damage.IncompletePartitions() != nil {
 		return false
 	}
@@ -289,7 +289,7 @@ func (s *Store) ackReadRepairFromMemory(w *WriteBatch, rec *lsm.Record) (acked b
 	dot := rec.Max
 	if w.Origin == Remote {
 		if held, newer := s.hasRecordInMemory(rec); held {
-			w.Answers[0].Dot = s.Ballots.newerDotForReadRepair(token, dot, newer)
+			w.Answers[0].Dot = s.Ballots.overwriteToReportToReader(token, dot, newer)
 			w.Done(nil)
 			return true
 		}
@@ -303,9 +303,9 @@ func (s *Store) ackReadRepairFromMemory(w *WriteBatch, rec *lsm.Record) (acked b
 	})
 }
 
-// AckReadRepairFromDisk completes a single read repair if its record is already stored, and reports whether it did.
+// AckReadRepairIfAlreadyStored completes a single read repair if its record is already stored, and reports whether it did.
 // Unlike ApplyWrite, it may block on the disk and works on a full volume.
-func (s *Store) AckReadRepairFromDisk(w *WriteBatch) (acked bool) {
+func (s *Store) AckReadRepairIfAlreadyStored(w *WriteBatch) (acked bool) {
 	c, err := s.Read(w.Records[0].Key)
 	// Validate the request after the read, so that a change of the partition's owners during the read is noticed.
 	if err != nil || s.CheckAcceptsWrites() != replica.OK || s.installingEpoch.Load() || s.Damage.IncompletePartitions() != nil {
@@ -317,7 +317,7 @@ func (s *Store) AckReadRepairFromDisk(w *WriteBatch) (acked bool) {
 		return false
 	}
 	w.reset()
-	w.Answers[0].Dot = s.Ballots.newerDotForReadRepair(rec.Token, rec.Max, newer)
+	w.Answers[0].Dot = s.Ballots.overwriteToReportToReader(rec.Token, rec.Max, newer)
 	w.Done(nil)
 	return true
 }
@@ -332,7 +332,7 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	if !d.Strong() && s.Ballots.MayForgottenBallotOverwrite(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
 		return RejectionForForgottenPromises(d)
 	}
-	return replica.ManyAnswer{Dot: s.Ballots.newerDotForReadRepair(token, d, newer)}
+	return replica.ManyAnswer{Dot: s.Ballots.overwriteToReportToReader(token, d, newer)}
 }
 
 // RejectionForForgottenPromises returns a reply that rejects the read repair of write d. It is used when a Paxos
@@ -489,7 +489,7 @@ func (w *WriteBatch) finish(err error) {
 		if client && w.Source == replica.WrittenBack {
 			*a = w.store.readRepairAnswer(rec.Token, rec.Max, rec.Newer)
 		}
-		if w.Source != replica.Fresh && n.needsRetryTracking && isNewest {
+		if w.Source != replica.Fresh && n.trackVisibility && isNewest {
 			w.store.Ballots.MarkWriteReceivedIndirectly(rec.Token, rec.Max)
 		}
 		if !n.paxosSibling.IsZero() && !w.store.isPastClientTimeout(n.paxosSibling) {

@@ -18,8 +18,8 @@ var ErrNoBallot = coord.ErrNoBallot
 type stepContextKey struct{}
 
 // WithStep returns a context that passes a Redis command's settings to DB.Update.
-func WithStep(ctx context.Context, s *Step) context.Context {
-	return context.WithValue(ctx, stepContextKey{}, s)
+func WithStep(ctx context.Context, redisSettings *Step) context.Context {
+	return context.WithValue(ctx, stepContextKey{}, redisSettings)
 }
 
 // StepOf returns the Redis command's settings that WithStep stored in ctx, or nil.

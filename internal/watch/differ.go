@@ -191,7 +191,7 @@ func (t *StateDiffer[T]) applyState(s *KeyState[T]) (eventToEmit EventKind) {
 	case k == nil && s.Hash == 0:
 		return 0
 	case k == nil:
-		t.add(deliveredKeyState{s.Key, s.Hash, s.Deadline, t.snapshots})
+		t.addDeliveredKey(deliveredKeyState{s.Key, s.Hash, s.Deadline, t.snapshots})
 		return Stored
 	}
 	before := k.hash
@@ -208,7 +208,7 @@ func (t *StateDiffer[T]) applyState(s *KeyState[T]) (eventToEmit EventKind) {
 		}
 		return Stored
 	case inOrder:
-		t.recordDeadKey()
+		t.countDeletedOrExpiredKey()
 	default:
 		delete(t.others, s.Key)
 	}
@@ -218,7 +218,7 @@ func (t *StateDiffer[T]) applyState(s *KeyState[T]) (eventToEmit EventKind) {
 	return Deleted
 }
 
-func (t *StateDiffer[T]) add(k deliveredKeyState) {
+func (t *StateDiffer[T]) addDeliveredKey(k deliveredKeyState) {
 	t.sum += k.hash
 	appended := t.inOrder.tryAppendInOrder(k)
 	if !appended {
@@ -226,9 +226,9 @@ func (t *StateDiffer[T]) add(k deliveredKeyState) {
 	}
 }
 
-// recordDeadKey counts a key in t.inOrder that was deleted or has expired. It compacts the list once more
+// countDeletedOrExpiredKey counts a key in t.inOrder that was deleted or has expired. It compacts the list once more
 // than half of its keys are dead.
-func (t *StateDiffer[T]) recordDeadKey() {
+func (t *StateDiffer[T]) countDeletedOrExpiredKey() {
 	t.deadKeys++
 	if t.deadKeys > len(t.inOrder.items)/2 {
 		t.inOrder.deleteFunc(func(k deliveredKeyState) bool { return k.hash == 0 })

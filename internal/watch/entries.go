@@ -59,8 +59,8 @@ func (e *cacheEntry) memoryBytes() int64 {
 	return int64(size)
 }
 
-// An entrySet holds the entries of a watch cache. The zero value is an empty set.
-type entrySet struct {
+// An cacheEntrySet holds the entries of a watch cache. The zero value is an empty set.
+type cacheEntrySet struct {
 	inOrder tokenOrderedList[*cacheEntry]
 	// others holds the entries that are not in the sorted list, oldest first. They either did not come from a scan,
 	// or arrived out of order.
@@ -69,10 +69,10 @@ type entrySet struct {
 	byKey map[string]*cacheEntry
 }
 
-func (es *entrySet) len() int { return len(es.inOrder.items) + len(es.others) }
+func (es *cacheEntrySet) len() int { return len(es.inOrder.items) + len(es.others) }
 
 // find returns the entry for key, or nil.
-func (es *entrySet) find(key string) *cacheEntry {
+func (es *cacheEntrySet) find(key string) *cacheEntry {
 	if e := es.inOrder.find(key); e != nil {
 		return *e
 	}
@@ -82,7 +82,7 @@ func (es *entrySet) find(key string) *cacheEntry {
 // add inserts the entry of a new key. Keys from a scan arrive in token order, and are appended to the sorted list.
 // Other keys go into the map: appending one key with a high token would keep the scan's remaining keys out of the
 // list.
-func (es *entrySet) add(e *cacheEntry, fromScan bool) {
+func (es *cacheEntrySet) add(e *cacheEntry, fromScan bool) {
 	if fromScan && es.inOrder.tryAppendInOrder(e) {
 		return
 	}
@@ -94,10 +94,10 @@ func (es *entrySet) add(e *cacheEntry, fromScan bool) {
 }
 
 // all returns the entries in a new slice.
-func (es *entrySet) all() []*cacheEntry { return slices.Concat(es.inOrder.items, es.others) }
+func (es *cacheEntrySet) all() []*cacheEntry { return slices.Concat(es.inOrder.items, es.others) }
 
 // deleteFunc removes the entries for which drop returns true.
-func (es *entrySet) deleteFunc(drop func(*cacheEntry) bool) {
+func (es *cacheEntrySet) deleteFunc(drop func(*cacheEntry) bool) {
 	es.inOrder.deleteFunc(drop)
 	es.others = slices.DeleteFunc(es.others, func(e *cacheEntry) bool {
 		dropped := drop(e)

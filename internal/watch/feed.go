@@ -46,7 +46,7 @@ type watchCache struct {
 	watchers []*Watcher
 	bytes    int64
 
-	entries entrySet
+	entries cacheEntrySet
 	dead    int // approximate number of entries without a value
 	// log holds the most recently changed entries, oldest first.
 	log []*cacheEntry
@@ -123,7 +123,7 @@ func (wc *watchCache) closeLocked(err error) {
 	delete(h.mu.caches, wc.cacheKey)
 	h.mu.bytes -= wc.bytes
 	wc.ended = err
-	wc.entries = entrySet{}
+	wc.entries = cacheEntrySet{}
 	wc.log = nil
 	wc.dirty = nil
 	wc.readQueue = nil
@@ -249,9 +249,9 @@ func (wc *watchCache) announceChangesLocked(now monotonicTime) {
 	}
 }
 
-// tickLocked does the watch cache's periodic work. It retries failed reads and scans, and wakes the watchers that
+// runPeriodicWorkLocked does the watch cache's periodic work. It retries failed reads and scans, and wakes the watchers that
 // are due a CaughtUp or Stale event.
-func (wc *watchCache) tickLocked(now monotonicTime) {
+func (wc *watchCache) runPeriodicWorkLocked(now monotonicTime) {
 	wc.rereadDirtyKeysLocked()
 	if now/deadKeyRetention != (now-tick)/deadKeyRetention || wc.entries.len() <= 1 {
 		wc.evictDeletedKeysLocked(now - deadKeyRetention)

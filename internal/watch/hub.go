@@ -61,7 +61,7 @@ type Hub struct {
 		// awaited lists the watch caches that may have watchers waiting for their first snapshot.
 		awaited  []*watchCache
 		view     *cluster.View
-		plans    map[partitionRangeAndLevel]*requiredReadQuorums
+		plans    map[partitionsAndConsistency]*requiredReadQuorums
 		links    map[uint64]*longPollLink // by the owner's UID
 		expiring expiryHeap
 		// serial is the last serial number assigned to a watch cache, long-poll link or scan.
@@ -85,7 +85,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 	h.mu.caches = map[cacheKey]*watchCache{}
 	h.mu.links = map[uint64]*longPollLink{}
 	h.reporter = changeReporter{life: life, store: st, cluster: cl, startTask: h.startTask}
-	h.reporter.mu.links = map[wire.LinkID]*inboundPollLink{}
+	h.reporter.mu.links = map[wire.LinkID]*watchingNodeLink{}
 	return h
 }
 
@@ -141,7 +141,7 @@ func (h *Hub) tickLocked(now monotonicTime) {
 	h.reconnectIfOwnersChangedLocked()
 	for _, f := range h.mu.all {
 		if now >= f.quietUntil {
-			f.tickLocked(now)
+			f.runPeriodicWorkLocked(now)
 		}
 	}
 	h.wakeNewWatchersLocked()
@@ -163,7 +163,7 @@ func (h *Hub) reconnectIfOwnersChangedLocked() {
 		l.closeLocked()
 	}
 	h.mu.view = v
-	h.mu.plans = map[partitionRangeAndLevel]*requiredReadQuorums{}
+	h.mu.plans = map[partitionsAndConsistency]*requiredReadQuorums{}
 	for _, f := range h.mu.all {
 		if f.ended == nil {
 			f.sources = nil

@@ -37,7 +37,7 @@ type longPollLink struct {
 	// remoteCaches counts the link's subscriptions that include keys which this node does not store.
 	remoteCaches int
 	// changes holds the filters to subscribe to or unsubscribe from, until the owner has acknowledged them.
-	changes []wire.FilterChange
+	changes []wire.WatchSubscriptionChange
 	// pollNow makes the next request ask for an immediate reply.
 	pollNow bool
 	// reportedUpTo is the time up to which the owner has reported every write that it stored.
@@ -85,7 +85,7 @@ func (l *longPollLink) subscribeLocked(s *ownerSyncState) {
 	if !s.cache.plan.local {
 		l.remoteCaches++
 	}
-	l.changes = append(l.changes, wire.FilterChange{Feed: s.cache.id, KeyFilter: s.cache.KeyFilter})
+	l.changes = append(l.changes, wire.WatchSubscriptionChange{Feed: s.cache.id, KeyFilter: s.cache.KeyFilter})
 	l.wakeup.Set()
 	s.scanIfDueLocked(l.hub.now())
 }
@@ -95,7 +95,7 @@ func (l *longPollLink) unsubscribeLocked(f *watchCache) {
 	if !f.plan.local {
 		l.remoteCaches--
 	}
-	l.changes = append(l.changes, wire.FilterChange{Feed: f.id, End: true})
+	l.changes = append(l.changes, wire.WatchSubscriptionChange{Feed: f.id, End: true})
 	if len(l.changes) > 2*len(l.sources)+wire.MaxLinkEntries && l.failure != nil {
 		// The owner is unreachable, and subscribe and unsubscribe requests for it are piling up. Restarting the
 		// link replaces that backlog with one request for each current filter.
@@ -121,7 +121,7 @@ func (l *longPollLink) restartLocked() {
 		s.subscribed = false
 		s.cache.quietUntil = 0
 		s.fullyScanned = s.fullyScanned && !defences.WatchRelist
-		l.changes = append(l.changes, wire.FilterChange{Feed: id, KeyFilter: s.cache.KeyFilter})
+		l.changes = append(l.changes, wire.WatchSubscriptionChange{Feed: id, KeyFilter: s.cache.KeyFilter})
 	}
 }
 

@@ -17,9 +17,9 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A partitionRangeAndLevel is a watch's range of partitions and its consistency level. Together they determine which owners
+// A partitionsAndConsistency is a watch's range of partitions and its consistency level. Together they determine which owners
 // must report their changes to the watch.
-type partitionRangeAndLevel struct {
+type partitionsAndConsistency struct {
 	first, last int
 	level       coord.Level
 }
@@ -27,7 +27,7 @@ type partitionRangeAndLevel struct {
 // requiredReadQuorums describes which owners must report their changes to a watch cache in one epoch. It is
 // immutable, and is shared by caches that watch the same partitions at the same consistency level.
 type requiredReadQuorums struct {
-	partitionRangeAndLevel
+	partitionsAndConsistency
 	owners []uint64 // the node UIDs of all owners of the partitions
 	// quorums has one element for each distinct set of owners among the partitions.
 	quorums []readQuorum
@@ -54,13 +54,13 @@ func (wc *watchCache) tokenRange() (lo, hi uint64) {
 	return lo, min(hi, store.LastToken)
 }
 
-func computeRequiredReadQuorums(v *cluster.View, s partitionRangeAndLevel) *requiredReadQuorums {
-	pl := &requiredReadQuorums{partitionRangeAndLevel: s, local: true}
+func computeRequiredReadQuorums(v *cluster.View, s partitionsAndConsistency) *requiredReadQuorums {
+	pl := &requiredReadQuorums{partitionsAndConsistency: s, local: true}
 	known := map[string]bool{}
 	for p := s.first; p <= s.last; p++ {
 		targets, need, err := coord.TargetsAndQuorumForRead(v, p, s.level)
 		if err != nil {
-			return &requiredReadQuorums{partitionRangeAndLevel: s, err: err}
+			return &requiredReadQuorums{partitionsAndConsistency: s, err: err}
 		}
 		pl.local = pl.local && slices.ContainsFunc(targets, func(t cluster.Target) bool { return t.Local() })
 		q := readQuorum{need: need}
@@ -83,7 +83,7 @@ func (wc *watchCache) connectToOwnersLocked() {
 	h := wc.hub
 	v := wc.hub.mu.view
 	lo, hi := wc.tokenRange()
-	s := partitionRangeAndLevel{v.Ring.Partition(lo), v.Ring.Partition(hi), wc.level}
+	s := partitionsAndConsistency{v.Ring.Partition(lo), v.Ring.Partition(hi), wc.level}
 	if h.mu.plans[s] == nil {
 		h.mu.plans[s] = computeRequiredReadQuorums(v, s)
 	}

@@ -139,7 +139,7 @@ func (wc *watchCache) readQueuedKeys() {
 				continue
 			}
 			changed = wc.applyReadResultLocked(e, ReadResult{got[i].Record, h.timeForEvaluatingTTLs(&got[i].Record, at)}) || changed
-			wc.finishReadLocked(e, began, e.dirtyCount != b.dirtyCounts[i])
+			wc.updateDirtyAfterReadLocked(e, began, e.dirtyCount != b.dirtyCounts[i])
 		}
 		if changed {
 			wc.announceChangesLocked(h.now())
@@ -284,13 +284,13 @@ func expiryTimeOfRemovedValue(old *KeyState[ReadResult], r ReadResult) (unixMill
 	return old.Deadline
 }
 
-// finishReadLocked marks e as clean if the finished read included all the writes that owners have reported.
+// updateDirtyAfterReadLocked marks e as clean if the finished read included all the writes that owners have reported.
 // Otherwise e stays dirty and is read again at every tick (rule: watch-cover).
 //
 // Waiting for another report instead could miss a write. Suppose that owner A reports a write, and a read from B
 // and C does not find it yet. B then stores the write, which completes its quorum, and becomes unreachable before
 // reporting it. No further report arrives.
-func (wc *watchCache) finishReadLocked(e *cacheEntry, readStart monotonicTime, changedDuringRead bool) {
+func (wc *watchCache) updateDirtyAfterReadLocked(e *cacheEntry, readStart monotonicTime, changedDuringRead bool) {
 	e.queued = false
 	e.readAt = readStart
 	if wc.ended != nil {

@@ -40,16 +40,16 @@ type changeReporter struct {
 	// startTask starts a goroutine, or returns false if the node is closing.
 	startTask func(func()) bool
 
-	// mu must be acquired before inboundPollLink.mu.
+	// mu must be acquired before watchingNodeLink.mu.
 	mu struct {
 		sync.RWMutex
-		links map[wire.LinkID]*inboundPollLink
+		links map[wire.LinkID]*watchingNodeLink
 		index subscriptionIndex
 	}
 }
 
-// An inboundPollLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
-type inboundPollLink struct {
+// An watchingNodeLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
+type watchingNodeLink struct {
 	id            wire.LinkID
 	generation    store.EpochAndLossCount
 	wakeup        run.Signal
@@ -152,10 +152,10 @@ func (o *changeReporter) registerRequest(q *wire.ChangePollRequest, poll *pendin
 	return replaced, true
 }
 
-func (o *changeReporter) openLinkLocked(q *wire.ChangePollRequest) *inboundPollLink {
-	l := &inboundPollLink{id: q.Link, generation: o.store.EpochAndLossCount(q.Epoch), wakeup: run.NewSignal(), subscriptions: map[uint64]*subscription{}}
+func (o *changeReporter) openLinkLocked(q *wire.ChangePollRequest) *watchingNodeLink {
+	l := &watchingNodeLink{id: q.Link, generation: o.store.EpochAndLossCount(q.Epoch), wakeup: run.NewSignal(), subscriptions: map[uint64]*subscription{}}
 	l.mu.lastRequestAt = run.Now()
-	started := o.startTask(func() { o.serveLink(l) })
+	started := o.startTask(func() { o.serveLongPolls(l) })
 	if !started {
 		return nil
 	}
@@ -197,7 +197,7 @@ func historyOf(r replica.Record) vclock.History {
 	return set.History
 }
 
-func (l *inboundPollLink) addReportLocked(r wire.KeyChangeReport) {
+func (l *watchingNodeLink) addReportLocked(r wire.KeyChangeReport) {
 	switch i, waits := l.mu.indexOf[changeReportKey{r.Feed, r.Key}]; {
 	case waits && !l.mu.waiting[i].History.Covers(r.History):
 		l.mu.waiting[i].History = l.mu.waiting[i].History.Join(r.History)
@@ -216,9 +216,9 @@ func (l *inboundPollLink) addReportLocked(r wire.KeyChangeReport) {
 	}
 }
 
-// serveLink answers one watching node's long polls. It returns when that node unsubscribes, stops polling or falls
+// serveLongPolls answers one watching node's long polls. It returns when that node unsubscribes, stops polling or falls
 // too far behind. It also returns if the owners change, or if this node loses data or stops.
-func (o *changeReporter) serveLink(l *inboundPollLink) {
+func (o *changeReporter) serveLongPolls(l *watchingNodeLink) {
 	defer o.dropLink(l)
 	for {
 		now := run.Now()
@@ -249,7 +249,7 @@ func (o *changeReporter) serveLink(l *inboundPollLink) {
 // takeDueReply returns the pending long poll and its reply, if there are changes to report or the poll has waited
 // long enough. nextCheck is when to call takeDueReply again. If nextCheck is not after now, the link has overflowed
 // or gone idle, and the caller must drop it.
-func (l *inboundPollLink) takeDueReply(now time.Time) (poll *pendingLongPoll, p wire.ChangePollReply, nextCheck time.Time) {
+func (l *watchingNodeLink) takeDueReply(now time.Time) (poll *pendingLongPoll, p wire.ChangePollReply, nextCheck time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	poll = l.mu.pending
@@ -281,14 +281,14 @@ func (l *inboundPollLink) takeDueReply(now time.Time) (poll *pendingLongPoll, p 
 	return poll, p, nextCheck
 }
 
-func (o *changeReporter) hasNoSubscriptions(l *inboundPollLink) bool {
+func (o *changeReporter) hasNoSubscriptions(l *watchingNodeLink) bool {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
 	return len(l.subscriptions) == 0
 }
 
 // dropLink removes a long-poll link. After the last link is removed, the engine stops calling queueChangeReports.
-func (o *changeReporter) dropLink(l *inboundPollLink) {
+func (o *changeReporter) dropLink(l *watchingNodeLink) {
 	o.mu.Lock()
 	delete(o.mu.links, l.id)
 	for _, s := range l.subscriptions {
@@ -310,7 +310,7 @@ func (o *changeReporter) dropLink(l *inboundPollLink) {
 // A subscription routes the changes that match a filter to one watch cache on a watching node.
 type subscription struct {
 	wire.KeyFilter
-	link    *inboundPollLink
+	link    *watchingNodeLink
 	cacheID uint64
 }
 

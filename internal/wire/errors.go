@@ -22,21 +22,21 @@ var sentinelErrors = []error{errs.NotFound, errs.Invalid, errs.KeyTooLarge, errs
 // The first byte of an encoded error is one of these type tags.
 const (
 	formNone = iota
-	formPlain
+	formGeneric
 	formQuorum
 	formConflict
 	formAbort
 )
 
-// A plainError is an error from another process. It keeps the message and the sentinel errors that the original
+// A genericRemoteError is an error from another process. It keeps the message and the sentinel errors that the original
 // matched.
-type plainError struct {
+type genericRemoteError struct {
 	text  string
 	kinds []error
 }
 
-func (e *plainError) Error() string   { return e.text }
-func (e *plainError) Unwrap() []error { return e.kinds }
+func (e *genericRemoteError) Error() string   { return e.text }
+func (e *genericRemoteError) Unwrap() []error { return e.kinds }
 
 // A ConflictError is the wire form of a kvstore.ConflictError.
 type ConflictError struct {
@@ -78,23 +78,23 @@ func appendError(b []byte, err error, audience wording.Reader) []byte {
 	switch e := err.(type) {
 	case *coord.QuorumFailure:
 		b = append(appendFlags(append(b, formQuorum), e.Unknown), byte(e.Level))
-		b = appendPlainError(appendPlainError(appendBytes(appendBytes(b, e.Op), e.Key), e.Kind, audience), e.Cause, audience)
+		b = appendGenericError(appendGenericError(appendBytes(appendBytes(b, e.Op), e.Key), e.Kind, audience), e.Cause, audience)
 		for _, n := range []int{e.Required, e.Received, e.Alive, len(e.Replicas)} {
 			b = appendUvarint(b, n)
 		}
 		for _, r := range e.Replicas {
-			b = appendUvarint(appendPlainError(appendBytes(b, r.Node), r.Err, audience), r.Took)
+			b = appendUvarint(appendGenericError(appendBytes(b, r.Node), r.Err, audience), r.Took)
 		}
 		return b
 	case *ConflictError:
 		return e.Item.append(appendFlags(append(b, formConflict), e.Unknown))
 	case coord.UpdateFuncError:
-		return appendPlainError(appendFlags(append(b, formAbort), e.Unknown), e.Err, audience)
+		return appendGenericError(appendFlags(append(b, formAbort), e.Unknown), e.Err, audience)
 	}
-	return appendPlainError(b, err, audience)
+	return appendGenericError(b, err, audience)
 }
 
-func appendPlainError(b []byte, err error, audience wording.Reader) []byte {
+func appendGenericError(b []byte, err error, audience wording.Reader) []byte {
 	if err == nil {
 		return append(b, formNone)
 	}
@@ -104,7 +104,7 @@ func appendPlainError(b []byte, err error, audience wording.Reader) []byte {
 			bits |= 1 << i
 		}
 	}
-	return appendBytes(appendUvarint(append(b, formPlain), bits), audience.Tell(err))
+	return appendBytes(appendUvarint(append(b, formGeneric), bits), audience.Tell(err))
 }
 
 func (r *decoder) readError() error {
@@ -119,13 +119,13 @@ func (r *decoder) readError() error {
 	case formAbort:
 		var e coord.UpdateFuncError
 		r.readFlags(&e.Unknown)
-		e.Err = r.readPlainError(r.readByte())
+		e.Err = r.readGenericError(r.readByte())
 		if e.Err == nil {
 			r.markMalformed()
 		}
 		return e
 	default:
-		return r.readPlainError(form)
+		return r.readGenericError(form)
 	}
 }
 
@@ -135,31 +135,31 @@ func (r *decoder) readQuorumFailure() *coord.QuorumFailure {
 	e.Level = coord.Level(r.readByte())
 	e.Op = r.readString()
 	e.Key = r.readString()
-	e.Kind = r.readPlainError(r.readByte())
-	e.Cause = r.readPlainError(r.readByte())
+	e.Kind = r.readGenericError(r.readByte())
+	e.Cause = r.readGenericError(r.readByte())
 	e.Required = int(r.readUvarint())
 	e.Received = int(r.readUvarint())
 	e.Alive = int(r.readUvarint())
 	for range r.readListLength(replica.ManyKeys) {
 		e.Replicas = append(e.Replicas, coord.ReplicaError{
 			Node: r.readString(),
-			Err:  r.readPlainError(r.readByte()),
+			Err:  r.readGenericError(r.readByte()),
 			Took: time.Duration(r.readUvarint()),
 		})
 	}
 	return e
 }
 
-// readPlainError decodes an error that consists of a message and the sentinel errors that it wraps. If the original
+// readGenericError decodes an error that consists of a message and the sentinel errors that it wraps. If the original
 // was a bare sentinel, it returns that very value, because callers compare with ==.
-func (r *decoder) readPlainError(typeTag byte) error {
+func (r *decoder) readGenericError(typeTag byte) error {
 	if typeTag == formNone {
 		return nil
-	} else if typeTag != formPlain {
+	} else if typeTag != formGeneric {
 		r.markMalformed()
 	}
 	bits := r.readUvarint()
-	e := &plainError{text: r.readString()}
+	e := &genericRemoteError{text: r.readString()}
 	for i, kind := range sentinelErrors {
 		if bits>>i&1 == 0 {
 			continue

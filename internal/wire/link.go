@@ -41,12 +41,12 @@ type ChangePollRequest struct {
 	// the owner to open the link if it does not exist.
 	After   uint64
 	Wait    time.Duration
-	Changes []FilterChange
+	Changes []WatchSubscriptionChange
 }
 
-// A FilterChange subscribes to an owner's changes of the keys that match KeyFilter. If End is set, it unsubscribes.
+// A WatchSubscriptionChange subscribes to an owner's changes of the keys that match KeyFilter. If End is set, it unsubscribes.
 // Feed identifies the subscription. The watching node chooses it, and the owner repeats it in each report.
-type FilterChange struct {
+type WatchSubscriptionChange struct {
 	Feed uint64
 	KeyFilter
 	End bool
@@ -99,7 +99,7 @@ func DecodeChangePollRequest(b []byte) (ChangePollRequest, error) {
 		Wait:   r.readDuration(),
 	}
 	for n := r.readListLength(MaxLinkEntries); n > 0 && r.err == nil; n-- {
-		c := FilterChange{Feed: r.readUvarint()}
+		c := WatchSubscriptionChange{Feed: r.readUvarint()}
 		r.readFlags(&c.Prefix, &c.End)
 		c.Key = r.readString()
 		q.Changes = append(q.Changes, c)

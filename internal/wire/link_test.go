@@ -15,7 +15,7 @@ import (
 // TestMessagesOfWatches: each comes back as it was, and no part of one is taken for a whole.
 func TestMessagesOfWatches(t *testing.T) {
 	filter := KeyFilter{Key: "k", Prefix: true}
-	request := ChangePollRequest{To: 1, Epoch: 2, Link: LinkID{3, 4}, Number: 6, After: 5, Wait: time.Second, Changes: []FilterChange{{7, filter, true}}}
+	request := ChangePollRequest{To: 1, Epoch: 2, Link: LinkID{3, 4}, Number: 6, After: 5, Wait: time.Second, Changes: []WatchSubscriptionChange{{7, filter, true}}}
 	require.Equal(t, "\x01\x02\x03\x04\x06\x05\x80\x94\xeb\xdc\x03\x01\x07\x03\x01k", string(request.Append(nil)))
 	comesBack(t, request, request.Append(nil), DecodeChangePollRequest)
 

@@ -192,11 +192,11 @@ func (q *Request) Append(b []byte) []byte {
 func DecodeRequest(op Op, b []byte) (Request, error) {
 	r := decoder{b: b}
 	q := Request{Op: op}
-	r.readEntry(&q.RequestEntry)
+	r.readRequestEntry(&q.RequestEntry)
 	q.Number = r.readUvarint()
 	q.Entries = NewEntries(r.readListLength(min(replica.ManyKeys, len(b)/minEntryBytes)))
 	for i := 0; i < len(q.Entries) && r.err == nil; i++ {
-		r.readEntry(&q.Entries[i])
+		r.readRequestEntry(&q.Entries[i])
 	}
 	q.Session = r.readSession()
 	q.Deadline.Clock = r.readUvarint()
@@ -219,13 +219,13 @@ func (e *RequestEntry) append(b []byte) []byte {
 	if e.NeedsExtendedEncoding() {
 		// Options added after version 0.2.0, such as write conditions, follow here. An older node cannot silently
 		// ignore them, because it rejects the unknown flag bit that announces them.
-		b = appendBytes(b, e.AppendExtensions(nil))
+		b = appendBytes(b, e.AppendExtendedEncoding(nil))
 	}
 	return b
 }
 
-// readEntry decodes one key of a request, with its value and options, into e. e must point to a zero value.
-func (r *decoder) readEntry(e *RequestEntry) {
+// readRequestEntry decodes one key of a request, with its value and options, into e. e must point to a zero value.
+func (r *decoder) readRequestEntry(e *RequestEntry) {
 	var more bool
 	r.readFlags(&e.Delete, &e.Sloppy, &e.Replaces, &more)
 	e.Level = coord.Level(r.readByte())
@@ -235,7 +235,7 @@ func (r *decoder) readEntry(e *RequestEntry) {
 	if e.Replaces {
 		r.readVersion(&e.Seen)
 	}
-	if more && e.DecodeExtensions(r.readBytesNoCopy()) != nil {
+	if more && e.DecodeExtendedEncoding(r.readBytesNoCopy()) != nil {
 		r.markMalformed()
 	}
 }

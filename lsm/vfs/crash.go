@@ -44,9 +44,9 @@ const (
 	dropUnsynced
 )
 
-// A crashBuilder computes the state of the disk after a power failure. It runs with the old file system locked. The
+// A crashSimulator computes the state of the disk after a power failure. It runs with the old file system locked. The
 // new file system is not shared yet.
-type crashBuilder struct {
+type crashSimulator struct {
 	seed uint64
 	mode crashMode
 	// tearKind is applied to every unsynced write. The value writeIntact means that a kind is chosen at random for
@@ -60,7 +60,7 @@ type crashBuilder struct {
 func (m *Mem) crash(seed uint64, mode crashMode, tear tearKind) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c := &crashBuilder{seed: seed, mode: mode, tearKind: tear, from: m, to: NewMem(seed), nodes: make(map[*inode]*inode)}
+	c := &crashSimulator{seed: seed, mode: mode, tearKind: tear, from: m, to: NewMem(seed), nodes: make(map[*inode]*inode)}
 	c.to.mu.capacity = m.mu.capacity
 	var dirs []*inode
 	c.collectUnsyncedDirs(m.mu.root, &dirs)
@@ -76,7 +76,7 @@ func (m *Mem) crash(seed uint64, mode crashMode, tear tearKind) *Mem {
 
 // collectUnsyncedDirs appends the directories with unsynced operations to dirs. It need not visit removed
 // directories, because Remove makes the operations inside them durable.
-func (c *crashBuilder) collectUnsyncedDirs(d *inode, dirs *[]*inode) {
+func (c *crashSimulator) collectUnsyncedDirs(d *inode, dirs *[]*inode) {
 	if len(d.undo) > 0 {
 		*dirs = append(*dirs, d)
 	}
@@ -86,7 +86,7 @@ func (c *crashBuilder) collectUnsyncedDirs(d *inode, dirs *[]*inode) {
 }
 
 // chooseSurvivingOps returns the number of a directory's operations that survive the crash.
-func (c *crashBuilder) chooseSurvivingOps(d *inode) uint64 {
+func (c *crashSimulator) chooseSurvivingOps(d *inode) uint64 {
 	switch {
 	case c.mode == keepUnsynced:
 		return d.ordinal
@@ -104,7 +104,7 @@ func (c *crashBuilder) chooseSurvivingOps(d *inode) uint64 {
 
 // dropPartialRenames keeps renames between directories atomic: if one half is lost in the crash, it drops the other
 // half too.
-func (c *crashBuilder) dropPartialRenames(d *inode) {
+func (c *crashSimulator) dropPartialRenames(d *inode) {
 	for _, op := range d.undo {
 		twin := op.otherHalf
 		if twin == nil {
@@ -125,7 +125,7 @@ func (c *crashBuilder) dropPartialRenames(d *inode) {
 }
 
 // nodeAfterCrash returns the copy of old in the new file system, creating it if necessary.
-func (c *crashBuilder) nodeAfterCrash(old *inode) *inode {
+func (c *crashSimulator) nodeAfterCrash(old *inode) *inode {
 	n := c.nodes[old]
 	if n == nil {
 		n = &inode{originalName: old.originalName, ordinal: old.ordinal, synced: old.ordinal}
@@ -147,7 +147,7 @@ func (c *crashBuilder) nodeAfterCrash(old *inode) *inode {
 }
 
 // contentAfterCrash returns the content that file n has on disk after the crash.
-func (c *crashBuilder) contentAfterCrash(n *inode) fileContent {
+func (c *crashSimulator) contentAfterCrash(n *inode) fileContent {
 	disk := n.disk.snapshot()
 	if c.mode == tearUnsynced {
 		for i := range n.failed {
@@ -166,7 +166,7 @@ func (c *crashBuilder) contentAfterCrash(n *inode) fileContent {
 }
 
 // applyUnsyncedEdit pseudo-randomly applies all, part or none of e to disk.
-func (c *crashBuilder) applyUnsyncedEdit(e *fileEdit, n *inode, disk *fileContent) {
+func (c *crashSimulator) applyUnsyncedEdit(e *fileEdit, n *inode, disk *fileContent) {
 	if e.sum == 0 {
 		e.sum = mixBytes(mixHash(mixHash(uint64(e.kind), uint64(e.off)), uint64(e.size)), e.data)
 	}

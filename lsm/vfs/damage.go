@@ -23,13 +23,13 @@ func (p Pages) String() string {
 
 // failSync simulates a failed sync by dropping the file's pending writes. Some of them may still appear after a
 // crash.
-func (f *memFile) failSync(p Pages) {
+func (f *memFile) failSync(pageOutcome Pages) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
 	n := f.node
 	before := n.cached.blocks
 	size := n.cached.size
-	if p == PagesDropped {
+	if pageOutcome == PagesDropped {
 		n.cached = n.disk.snapshot()
 		n.cached.resize(size)
 	}

@@ -48,17 +48,17 @@ const (
 type dirOp struct {
 	dir       *inode
 	seq       uint64 // sequence number within dir
-	changes   []entryChange
+	changes   []dirEntryChange
 	otherHalf *dirOp
 }
 
-// An entryChange records the old and new target of a directory entry, so that it can be undone.
-type entryChange struct {
+// An dirEntryChange records the old and new target of a directory entry, so that it can be undone.
+type dirEntryChange struct {
 	name          string
 	before, after *inode // nil if the entry does not exist
 }
 
-func (n *inode) applyDirOp(changes ...entryChange) *dirOp {
+func (n *inode) applyDirOp(changes ...dirEntryChange) *dirOp {
 	op := &dirOp{dir: n, seq: n.ordinal, changes: changes}
 	n.ordinal++
 	for _, c := range changes {

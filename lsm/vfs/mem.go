@@ -102,7 +102,7 @@ func (m *Mem) createLocked(op, name string) (*inode, error) {
 			return nil, noSpaceError(op, name)
 		}
 		n = &inode{originalName: cleanPath(name), links: 1}
-		dir.applyDirOp(entryChange{base, nil, n})
+		dir.applyDirOp(dirEntryChange{base, nil, n})
 	case n.isDir():
 		return nil, pathError(op, name, syscall.EISDIR)
 	}
@@ -165,7 +165,7 @@ func (m *Mem) Remove(name string) error {
 		return pathError("remove", name, syscall.ENOTEMPTY)
 	}
 	n.markOpsDurable(n.ordinal)
-	dir.applyDirOp(entryChange{base, n, nil})
+	dir.applyDirOp(dirEntryChange{base, n, nil})
 	m.unlinkLocked(n)
 	return nil
 }
@@ -196,8 +196,8 @@ func (m *Mem) Rename(oldname, newname string) error {
 	case n.isDir() && strings.HasPrefix(cleanPath(newname), cleanPath(oldname)+"/"):
 		return pathError("rename", newname, fs.ErrInvalid)
 	}
-	gone := entryChange{oldbase, n, nil}
-	come := entryChange{newbase, replaced, n}
+	gone := dirEntryChange{oldbase, n, nil}
+	come := dirEntryChange{newbase, replaced, n}
 	if from == to {
 		from.applyDirOp(gone, come)
 	} else {
@@ -229,7 +229,7 @@ func (m *Mem) Link(oldname, newname string) error {
 	case m.freeBlocksLocked() == 0:
 		return noSpaceError("link", newname)
 	}
-	dir.applyDirOp(entryChange{base, nil, n})
+	dir.applyDirOp(dirEntryChange{base, nil, n})
 	n.links++
 	return nil
 }
@@ -248,7 +248,7 @@ func (m *Mem) MkdirAll(dir string) error {
 				return noSpaceError("mkdir", at)
 			}
 			child = &inode{originalName: at, links: 1, entries: map[string]*inode{}}
-			n.applyDirOp(entryChange{base, nil, child})
+			n.applyDirOp(dirEntryChange{base, nil, child})
 		case !child.isDir():
 			return pathError("mkdir", at, syscall.ENOTDIR)
 		}

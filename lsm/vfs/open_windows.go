@@ -101,7 +101,7 @@ func renameFile(oldname, newname string) error {
 
 // renameWriteThrough renames a file and writes the change through to disk, because Windows cannot sync a directory.
 func renameWriteThrough(oldname, newname string) error {
-	if mixesFileAndDirectory(oldname, newname) {
+	if isRenameBetweenFileAndDir(oldname, newname) {
 		return syscall.EEXIST
 	}
 	from, err := toUTF16Path(oldname)
@@ -117,9 +117,9 @@ func renameWriteThrough(oldname, newname string) error {
 	})
 }
 
-// mixesFileAndDirectory reports whether a rename would replace a file with a directory, which only Windows allows, or a
+// isRenameBetweenFileAndDir reports whether a rename would replace a file with a directory, which only Windows allows, or a
 // directory with a file.
-func mixesFileAndDirectory(oldname, newname string) bool {
+func isRenameBetweenFileAndDir(oldname, newname string) bool {
 	target, err := os.Lstat(newname)
 	if err != nil {
 		return false

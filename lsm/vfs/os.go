@@ -112,17 +112,17 @@ func (l *osLock) acquire() error {
 	if err != nil {
 		return err
 	}
-	if !l.register(info) {
+	if !l.tryAddToProcessLocks(info) {
 		return ErrLocked
 	}
 	if err := lockFile(l.file); err != nil {
-		l.unregister()
+		l.removeFromProcessLocks()
 		return err
 	}
 	return nil
 }
 
-func (l *osLock) register(info os.FileInfo) bool {
+func (l *osLock) tryAddToProcessLocks(info os.FileInfo) bool {
 	processLocks.Lock()
 	defer processLocks.Unlock()
 	for _, other := range processLocks.locks {
@@ -135,7 +135,7 @@ func (l *osLock) register(info os.FileInfo) bool {
 	return true
 }
 
-func (l *osLock) unregister() {
+func (l *osLock) removeFromProcessLocks() {
 	processLocks.Lock()
 	defer processLocks.Unlock()
 	processLocks.locks = slices.DeleteFunc(processLocks.locks, func(i os.FileInfo) bool { return i == l.info })
@@ -150,7 +150,7 @@ func (l *osLock) Close() error {
 	_ = unlockFile(l.file)
 	err := l.file.Close()
 	if err == nil {
-		l.unregister()
+		l.removeFromProcessLocks()
 	}
 	return err
 }
@@ -159,7 +159,7 @@ type osFile struct {
 	file *os.File
 	raw  syscall.RawConn
 	// noWaitUnsupported is set once a non-blocking read from the page cache has failed as unsupported. See
-	// readCached.
+	// tryReadFromPageCache.
 	noWaitUnsupported atomic.Bool
 	direct            directWriter
 }
@@ -178,7 +178,7 @@ func openOS(name string, flag int) (File, error) {
 }
 
 func (f *osFile) ReadAt(p []byte, off int64) (int, error) {
-	if f.readCached(p, off) {
+	if f.tryReadFromPageCache(p, off) {
 		return len(p), nil
 	}
 	n, err := f.file.ReadAt(p, off)

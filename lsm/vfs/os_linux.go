@@ -22,15 +22,15 @@ func openFile(name string, flag int) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// A dataSync holds the state of one fdatasync call. Instances are pooled together with their closures, so that a
+// A fdatasyncCall holds the state of one fdatasync call. Instances are pooled together with their closures, so that a
 // sync does not allocate.
-type dataSync struct {
+type fdatasyncCall struct {
 	err error
 	run func(fd uintptr)
 }
 
-var dataSyncs = sync.Pool{New: func() any {
-	s := new(dataSync)
+var fdatasyncCalls = sync.Pool{New: func() any {
+	s := new(fdatasyncCall)
 	s.run = func(fd uintptr) {
 		s.err = retryOnEINTR(func() error { return unix.Fdatasync(int(fd)) })
 	}
@@ -40,8 +40,8 @@ var dataSyncs = sync.Pool{New: func() any {
 // syncData calls fdatasync through the RawConn, which keeps the descriptor from being closed and reused during the
 // call. Control fails only if the file is already closed.
 func (f *osFile) syncData() error {
-	s := dataSyncs.Get().(*dataSync)
-	defer dataSyncs.Put(s)
+	s := fdatasyncCalls.Get().(*fdatasyncCall)
+	defer fdatasyncCalls.Put(s)
 	if f.raw.Control(s.run) != nil {
 		return f.wrapError("fdatasync", os.ErrClosed)
 	}

@@ -13,7 +13,7 @@ func (f *osFile) readAhead(int64, int64) {}
 
 func (f *osFile) allocate(off, n int64) error { return f.writeZeros(off + n) }
 
-func (f *osFile) readCached([]byte, int64) bool { return false }
+func (f *osFile) tryReadFromPageCache([]byte, int64) bool { return false }
 
 // A directWriter is empty, since all writes go through the system's cache here.
 type directWriter struct{}

@@ -53,9 +53,9 @@ func (r *cachedRead) readNoWait(fd uintptr) {
 	}
 }
 
-// readCached tries to fill p from the page cache and reports whether it succeeded. If not, the caller must do an
+// tryReadFromPageCache tries to fill p from the page cache and reports whether it succeeded. If not, the caller must do an
 // ordinary read, which also reports any error.
-func (f *osFile) readCached(p []byte, off int64) bool {
+func (f *osFile) tryReadFromPageCache(p []byte, off int64) bool {
 	if len(p) == 0 || len(p) > maxSmallReadBytes || off < 0 || f.noWaitUnsupported.Load() {
 		return false
 	}

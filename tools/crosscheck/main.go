@@ -79,7 +79,7 @@ func (c *checker) check(target string) error {
 		config := types.Config{
 			Importer:         importer{checked, p.ImportMap},
 			Sizes:            sizes,
-			IgnoreFuncBodies: p.Standard || p.isRepeated(),
+			IgnoreFuncBodies: p.Standard || p.isTestBuildDuplicate(),
 			Error:            func(err error) { errs = append(errs, err) },
 		}
 		if checked[p.ImportPath], err = config.Check(p.ImportPath, c.fset, files, nil); err != nil {
@@ -98,9 +98,9 @@ type listedPackage struct {
 	ForTest         string
 }
 
-// isRepeated reports whether p is a duplicate that "go list -test" reports only because p imports a package under
+// isTestBuildDuplicate reports whether p is a duplicate that "go list -test" reports only because p imports a package under
 // test.
-func (p listedPackage) isRepeated() bool {
+func (p listedPackage) isTestBuildDuplicate() bool {
 	path, _, _ := strings.Cut(p.ImportPath, " ")
 	return p.ForTest != "" && strings.TrimSuffix(path, "_test") != p.ForTest
 }

@@ -23,7 +23,7 @@ func Run(t *testing.T, start func(t *testing.T) Nodes) {
 		name string
 		run  func(*suite)
 	}{
-		{"Exchange", testExchange},
+		{"Exchange", testMessagesInBothDirections},
 		{"Sizes", testMessageSizes},
 		{"SendCopies", testSendCopiesBuffers},
 		{"Identities", testIdentities},
@@ -99,8 +99,8 @@ func newRecordingHandler() *recordingHandler {
 	return &recordingHandler{opened: make(chan transport.Conn, 1), got: make(chan []byte, 1<<16), closed: make(chan error, 1)}
 }
 
-// recordCall records the start of a handler method, and returns a function that records its end.
-func (h *recordingHandler) recordCall(method string) func() {
+// recordCallStart records the start of a handler method, and returns a function that records its end.
+func (h *recordingHandler) recordCallStart(method string) func() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.activeCalls++
@@ -124,12 +124,12 @@ func (h *recordingHandler) recordCall(method string) func() {
 }
 
 func (h *recordingHandler) Opened(c transport.Conn) {
-	defer h.recordCall("Opened")()
+	defer h.recordCallStart("Opened")()
 	h.opened <- c
 }
 
 func (h *recordingHandler) Receive(c transport.Conn, msg []byte) {
-	defer h.recordCall("Receive")()
+	defer h.recordCallStart("Receive")()
 	if h.block != nil {
 		<-h.block
 	}
@@ -142,12 +142,12 @@ func (h *recordingHandler) Receive(c transport.Conn, msg []byte) {
 }
 
 func (h *recordingHandler) BatchEnd(c transport.Conn) {
-	defer h.recordCall("BatchEnd")()
+	defer h.recordCallStart("BatchEnd")()
 	c.Flush()
 }
 
 func (h *recordingHandler) Closed(_ transport.Conn, err error) {
-	defer h.recordCall("Closed")()
+	defer h.recordCallStart("Closed")()
 	h.closed <- err
 }
 
@@ -193,9 +193,9 @@ func (s *suite) send(c transport.Conn, msg string) {
 	}
 }
 
-// testExchange checks that messages arrive in both directions, whether they are sent before or after the connection
+// testMessagesInBothDirections checks that messages arrive in both directions, whether they are sent before or after the connection
 // opens.
-func testExchange(s *suite) {
+func testMessagesInBothDirections(s *suite) {
 	here := newRecordingHandler()
 	there := newRecordingHandler()
 	there.echo = true

@@ -55,9 +55,9 @@ func Wrap(s kvstore.Store, opts ...Option) kvstore.Store {
 	wrapped := &tracedStore{bridge.Observer{Store: s}, t, s}
 	switch m := s.(type) {
 	case kvstore.MutateGetter:
-		return &mutateGetterStore{wrapped, mutateGetter{mutator{t, m}, m}}
+		return &tracedMutateGetterStore{wrapped, mutateGetter{mutator{t, m}, m}}
 	case kvstore.Mutator:
-		return &mutatorStore{wrapped, mutator{t, m}}
+		return &tracedMutatorStore{wrapped, mutator{t, m}}
 	}
 	return wrapped
 }

@@ -61,26 +61,26 @@ func (m mutateGetter) MutateAndGet(
 	return m.getter.MutateAndGet(ctx, key, change, level)
 }
 
-// A mutatorStore wraps a store that is a Mutator.
-type mutatorStore struct {
+// A tracedMutatorStore wraps a store that is a Mutator.
+type tracedMutatorStore struct {
 	*tracedStore
 	mutator
 }
 
 // Get resolves the ambiguity between the Get methods of the two embedded types.
-func (s *mutatorStore) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
+func (s *tracedMutatorStore) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
 	return s.tracedStore.Get(ctx, key, opts...)
 }
 
-// A mutateGetterStore wraps a store that implements MutateGetter, such as a node or a client.
-type mutateGetterStore struct {
+// A tracedMutateGetterStore wraps a store that implements MutateGetter, such as a node or a client.
+type tracedMutateGetterStore struct {
 	*tracedStore
 	mutateGetter
 }
 
 // Get calls the wrapped store directly while no tracer provider is set. Going through tracedStore.Get would copy
 // the item once more, which measurably slows reads on a single node.
-func (s *mutateGetterStore) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
+func (s *tracedMutateGetterStore) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
 	if s.tracedStore.tracer.shouldSkipSpan(ctx) {
 		return s.getter.Get(ctx, key, opts...)
 	}

@@ -56,7 +56,7 @@ func newTracer(s settings) *tracer {
 	t := &tracer{keys: s.keys}
 	if s.provider == nil {
 		s.provider = otel.GetTracerProvider()
-		if isPlaceholder(s.provider) {
+		if isDefaultGlobalProvider(s.provider) {
 			t.placeholder = s.provider
 		}
 	}
@@ -64,9 +64,9 @@ func newTracer(s settings) *tracer {
 	return t
 }
 
-// isPlaceholder reports whether p is OpenTelemetry's default global provider. There is no API for this, so it
+// isDefaultGlobalProvider reports whether p is OpenTelemetry's default global provider. There is no API for this, so it
 // checks p's package path. If that package moves, calls only become slower, and a test fails.
-func isPlaceholder(p trace.TracerProvider) bool {
+func isDefaultGlobalProvider(p trace.TracerProvider) bool {
 	t := reflect.TypeOf(p)
 	return t.Kind() == reflect.Pointer && t.Elem().PkgPath() == "go.opentelemetry.io/otel/internal/global"
 }
@@ -115,7 +115,7 @@ func endSpan(span trace.Span, result *error) {
 	if span == nil {
 		return
 	}
-	if err := *result; isFailure(err) && span.IsRecording() {
+	if err := *result; shouldMarkSpanFailed(err) && span.IsRecording() {
 		name, description := classifyError(err)
 		span.SetAttributes(semconv.ErrorTypeKey.String(name))
 		span.SetStatus(codes.Error, description)
@@ -123,7 +123,7 @@ func endSpan(span trace.Span, result *error) {
 	span.End()
 }
 
-func isFailure(err error) bool {
+func shouldMarkSpanFailed(err error) bool {
 	if conflict, ok := errors.AsType[*kvstore.ConflictError](err); ok {
 		return !conflict.Refused
 	}

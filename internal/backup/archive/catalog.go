@@ -98,7 +98,7 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 	next.unreadable = c.unreadable
 	next.lost = c.lost
 	var uploads []*Upload
-	for names := next.headObjectNames(); len(names) > 0; {
+	for names := next.sortedUploadNames(); len(names) > 0; {
 		var first []Name
 		first, names = splitRedundantUploads(names)
 		read, err := next.readUploadHeaders(ctx, first, c.heads)
@@ -167,7 +167,7 @@ func (c *Catalog) HasCluster(cluster string) bool {
 
 // NewestUpload returns the name of the latest upload that matches, or the zero Name.
 func (c *Catalog) NewestUpload(matches func(Name) bool) (newest Name) {
-	for _, n := range c.headObjectNames() {
+	for _, n := range c.sortedUploadNames() {
 		if n.Through >= newest.Through && matches(n) {
 			newest = n
 		}
@@ -175,10 +175,10 @@ func (c *Catalog) NewestUpload(matches func(Name) bool) (newest Name) {
 	return newest
 }
 
-// headObjectNames returns the name of each upload's head object, which holds the upload's header. If one upload
+// sortedUploadNames returns the name of each upload's head object, which holds the upload's header. If one upload
 // contains all the data of another, the containing upload comes first. For example, a compaction's output precedes
 // its inputs.
-func (c *Catalog) headObjectNames() []Name {
+func (c *Catalog) sortedUploadNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {
 		if a.Kind == Placement && b.Kind == Placement {

@@ -30,7 +30,7 @@ func (r *BucketClient) VerifyAllObjects(ctx context.Context, cluster string) (c 
 		return r.EmptyCatalog(), 0, 0, err
 	}
 	defects := map[Name]*BadObjectError{}
-	for _, n := range c.headObjectNames() {
+	for _, n := range c.sortedUploadNames() {
 		u := c.heads[n]
 		err := error(nil)
 		if u == nil {
@@ -64,7 +64,7 @@ func (c *Catalog) checkRestorable(cluster string) error {
 		return err
 	}
 	defects := c.Defects
-	for _, n := range c.headObjectNames() {
+	for _, n := range c.sortedUploadNames() {
 		// c.Defects omits uploads that another upload supersedes, such as the inputs of a compaction. A full check
 		// reports their defects too.
 		if f := c.unreadable[n.partName(0)]; f != nil {

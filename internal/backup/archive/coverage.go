@@ -38,7 +38,7 @@ import (
 //	 └─ caughtUpOwners ── baseBackup.caughtUpOwners                           for the status
 //
 // So any change to which owners count belongs in fullyArchivedSpansOfOwner. If that function uses more facts about a
-// partition, History.hashPartitionHistory must hash them, or assertSameRestorableTimes fails.
+// partition, History.hashPartitionHistory must hash them, or assertPartitionsShareCoverage fails.
 // assertReportedTimeIsRestorable fails if the two branches disagree. No assertion can see which writes a gap has
 // lost, so each race below names a test that reproduces it, and TestSimArchive compares restores with the writes.
 //

@@ -212,7 +212,7 @@ func TestAMoveIsCoveredOnlyWhileEachCentreWasInIt(t *testing.T) {
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: m.UID}}
 		c.history.chains[m.UID] = []*logSegmentChain{{tail, tail, []EpochMarker{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
 	}
-	in := c.spansBeforeTakeover(&ownershipInterval{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, assumeNothing)
+	in := c.spansBeforeNewOwnersTookOver(&ownershipInterval{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, assumeNothing)
 	require.True(t, in.contains(29))
 	require.False(t, in.contains(40))
 }

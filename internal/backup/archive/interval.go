@@ -84,17 +84,17 @@ func (c *partitionSetCoverage) spansOfDefiniteOwnership(intervalIndex int, assum
 	// the same for the owners of one data centre.
 	mayHaveMoved := t.epoch.Moving(c.partition) && !c.wasMoveAborted(t, later)
 	if mayHaveMoved || unknownFollows {
-		times = intersection(times, c.spansBeforeTakeover(t, assumed))
+		times = intersection(times, c.spansBeforeNewOwnersTookOver(t, assumed))
 	}
 	return times
 }
 
-// spansBeforeTakeover returns the times at which a moving partition's new owners had certainly not taken over yet.
+// spansBeforeNewOwnersTookOver returns the times at which a moving partition's new owners had certainly not taken over yet.
 // t is the period of the move.
 //
 // For example, suppose that the logs of two of the three new owners show the move still running at time 30. The
 // remaining owner cannot form a quorum alone, so until 30 no write was acknowledged without the old owners.
-func (c *partitionSetCoverage) spansBeforeTakeover(t *ownershipInterval, assumed idleNodeAssumption) Spans {
+func (c *partitionSetCoverage) spansBeforeNewOwnersTookOver(t *ownershipInterval, assumed idleNodeAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
 		var last int64

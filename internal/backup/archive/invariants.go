@@ -15,17 +15,17 @@ import (
 // invariants.
 func (h *History) assertCoverageInvariants(ownerChangeEpochs []uint64) {
 	for _, c := range h.classes {
-		c.assertSameRestorableTimes(ownerChangeEpochs)
+		c.assertPartitionsShareCoverage(ownerChangeEpochs)
 		c.assertReportedTimeIsRestorable()
 		for _, span := range c.covered {
-			c.assertReadQuorumArchived(span.From)
-			c.assertReadQuorumArchived(span.Through)
+			c.assertQuorumUploadedLogsUpTo(span.From)
+			c.assertQuorumUploadedLogsUpTo(span.Through)
 		}
 	}
 }
 
-// assertSameRestorableTimes asserts that the first and the last partition in c can be restored to the same times.
-func (c *partitionSetCoverage) assertSameRestorableTimes(ownerChangeEpochs []uint64) {
+// assertPartitionsShareCoverage asserts that the first and the last partition in c can be restored to the same times.
+func (c *partitionSetCoverage) assertPartitionsShareCoverage(ownerChangeEpochs []uint64) {
 	p := len(c.history.classOf) - 1
 	for c.history.classOf[p] != c {
 		p--
@@ -35,9 +35,9 @@ func (c *partitionSetCoverage) assertSameRestorableTimes(ownerChangeEpochs []uin
 		"partition %d is covered at %v, but its class at %v", p, own.covered, c.covered)
 }
 
-// assertReadQuorumArchived asserts that a read quorum of the owners has uploaded its log up to the given restorable time.
+// assertQuorumUploadedLogsUpTo asserts that a read quorum of the owners has uploaded its log up to the given restorable time.
 // Otherwise the remaining owners could have acknowledged a write that the archive lacks.
-func (c *partitionSetCoverage) assertReadQuorumArchived(at int64) {
+func (c *partitionSetCoverage) assertQuorumUploadedLogsUpTo(at int64) {
 	hasQuorum := at == c.history.bootstrappedAt
 	for i, t := range c.intervals {
 		isOver := i+1 < len(c.intervals) && c.intervals[i+1].followsPrevious && c.intervals[i+1].began <= at
@@ -49,7 +49,7 @@ func (c *partitionSetCoverage) assertReadQuorumArchived(at int64) {
 				return ch.last.Through >= at || ch.timeNodeEnteredEpoch(t.next) < never
 			})
 		}
-		hasQuorum = hasQuorum || !hasMajorityInAnyGroup(restore.QuorumGroups(t.epoch.Ring, c.partition), isSilent)
+		hasQuorum = hasQuorum || !hasMajorityInAnyOwnerSet(restore.QuorumGroups(t.epoch.Ring, c.partition), isSilent)
 	}
 	invariants.Check(hasQuorum, "archive-covers", "partition %d is covered at %d, which the tails of a majority do not reach",
 		c.partition, at)
@@ -72,16 +72,16 @@ func (c *partitionSetCoverage) assertReportedTimeIsRestorable() {
 			other := e.Members[owner].UID
 			return !slices.Contains(caughtUp, other) || c.history.LastLogSegment(other).Through < at
 		}
-		if at >= lastChange && !hasMajorityInAnyGroup(groups, isBehind) {
+		if at >= lastChange && !hasMajorityInAnyOwnerSet(groups, isBehind) {
 			invariants.Check(c.covered.contains(at), "archive-covers",
 				"the owners %x count for partition %d and have reached %d, but it is covered at %v", caughtUp, c.partition, at, c.covered)
 		}
 	}
 }
 
-// hasMajorityInAnyGroup reports whether the matching owners form a majority in at least one of the given sets of owners.
-func hasMajorityInAnyGroup(groups [][]int32, matches func(owner int32) bool) bool {
-	return slices.ContainsFunc(groups, func(owners []int32) bool {
+// hasMajorityInAnyOwnerSet reports whether the matching owners form a majority in at least one of the given sets of owners.
+func hasMajorityInAnyOwnerSet(ownerSets [][]int32, matches func(owner int32) bool) bool {
+	return slices.ContainsFunc(ownerSets, func(owners []int32) bool {
 		others := slices.DeleteFunc(slices.Clone(owners), matches)
 		return len(owners)-len(others) >= replica.Majority(len(owners))
 	})

@@ -30,8 +30,8 @@ type LogPosition struct {
 //
 // The search starts at pin, the log position since which the node has retained tombstones. It ends at last, the
 // node's newest log segment.
-func (h *History) NewLogGapFinder(pin LogPosition, last *Upload) func(p int, ownersSince uint64) LogGap {
-	chains := h.segmentChainsBetween(pin, last)
+func (h *History) NewLogGapFinder(searchFrom LogPosition, newestSegment *Upload) func(p int, ownersSince uint64) LogGap {
+	chains := h.logSegmentChainsBetween(searchFrom, newestSegment)
 	type cacheKey struct {
 		class       *partitionSetCoverage
 		ownersSince uint64
@@ -43,7 +43,7 @@ func (h *History) NewLogGapFinder(pin LogPosition, last *Upload) func(p int, own
 		if known || len(chains) < 2 {
 			return gap
 		}
-		for _, t := range q.class.unbrokenOwnershipIntervals(last.UID, pin.Epoch, ownersSince) {
+		for _, t := range q.class.unbrokenOwnershipIntervals(newestSegment.UID, searchFrom.Epoch, ownersSince) {
 			gap = q.class.findLogGap(chains, &t)
 			if gap != (LogGap{}) {
 				break
@@ -54,10 +54,10 @@ func (h *History) NewLogGapFinder(pin LogPosition, last *Upload) func(p int, own
 	}
 }
 
-// segmentChainsBetween returns a node's gapless runs of log segments, from the run that contains pin to the run that
+// logSegmentChainsBetween returns a node's gapless runs of log segments, from the run that contains pin to the run that
 // contains last. It returns nil if either is missing.
-func (h *History) segmentChainsBetween(pin LogPosition, last *Upload) []*logSegmentChain {
-	first := h.indexOfSegmentChain(last.UID, pin.Stream, pin.Through)
+func (h *History) logSegmentChainsBetween(start LogPosition, last *Upload) []*logSegmentChain {
+	first := h.indexOfSegmentChain(last.UID, start.Stream, start.Through)
 	end := h.indexOfSegmentChain(last.UID, last.Stream, last.Through)
 	if first < 0 || end < first {
 		return nil

@@ -15,7 +15,7 @@ const orphanTimeout = 24 * time.Hour
 // objects whose upload never stored its header, and temporary files if the bucket is a local directory.
 func (c *Catalog) findOrphans() map[string]Name {
 	hasHead := map[Name]bool{}
-	for _, n := range c.headObjectNames() {
+	for _, n := range c.sortedUploadNames() {
 		hasHead[n.partName(0)] = true
 	}
 	orphans := maps.Clone(c.unfinished)

@@ -47,7 +47,7 @@ func (r *BucketClient) fetchPages(
 		for len(entries) > 0 || err != nil {
 			w := fetchedPages{name: name, part: i, err: err}
 			if err == nil {
-				n, end := countPagesInWindow(entries, size)
+				n, end := countPagesForOneFetch(entries, size)
 				w.offset = entries[0].offset
 				w.entries = entries[:n]
 				entries = entries[n:]
@@ -70,9 +70,9 @@ func (r *BucketClient) fetchPages(
 	}
 }
 
-// countPagesInWindow returns how many of the leading pages fit into a window of size bytes, and the offset at which
+// countPagesForOneFetch returns how many of the leading pages fit into a window of size bytes, and the offset at which
 // they end.
-func countPagesInWindow(entries []indexEntry, size int) (n, end int) {
+func countPagesForOneFetch(entries []indexEntry, size int) (n, end int) {
 	for _, e := range entries {
 		if n > 0 && (e.offset+e.size-entries[0].offset > size || e.offset-end > maxSkippedBytes) {
 			break
@@ -97,7 +97,7 @@ func (r *BucketClient) readIndex(ctx context.Context, u *Upload, part int) (name
 		if err != nil {
 			return name, 0, nil, err
 		}
-		index, opened = u.sealer.open(nil, sealed, encodePosition(part, u.Parts[part].Bytes))
+		index, opened = u.sealer.open(nil, sealed, encodePositionInUpload(part, u.Parts[part].Bytes))
 	}
 	entries, decoded := decodeIndex(index)
 	if !opened || !decoded {
@@ -165,7 +165,7 @@ func (p *pageReader) decodeCurrentPage() (err error) {
 	}
 	var ok bool
 	sealed := p.window.data[p.offset-p.window.offset:][:p.size]
-	p.plain, ok = p.upload.sealer.open(slices.Grow(p.plain[:0], p.size), sealed, encodePosition(p.window.part, p.offset))
+	p.plain, ok = p.upload.sealer.open(slices.Grow(p.plain[:0], p.size), sealed, encodePositionInUpload(p.window.part, p.offset))
 	if ok {
 		p.blocks, p.records, ok = decodePage(p.plain, p.records)
 	}

@@ -76,7 +76,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	}
 	keepFrom := p.RetentionStart(c, now)
 	obsolete, replacements := c.findObsoleteUploads(keepFrom, RetentionGracePeriod(p.Keep).Milliseconds())
-	obsolete, err := p.excludeSpareTopologyCopies(ctx, c, obsolete, replacements)
+	obsolete, err := p.keepSpareTopologyCopies(ctx, c, obsolete, replacements)
 	if err != nil {
 		return err
 	}
@@ -160,12 +160,12 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) (unixMillis int64) {
 	return from
 }
 
-// excludeSpareTopologyCopies removes recent duplicates of the cluster topology (Placement uploads) from the list of
+// keepSpareTopologyCopies removes recent duplicates of the cluster topology (Placement uploads) from the list of
 // uploads to delete. They are kept as spares, in case the copy in use gets corrupted.
 //
 // A duplicate is not kept if it is defective, or if it uses an old encryption key, which could otherwise never be
 // retired (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
-func (p *Pruner) excludeSpareTopologyCopies(
+func (p *Pruner) keepSpareTopologyCopies(
 	ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload,
 ) (rest []Name, err error) {
 	copies := map[Name]encryptionKey{}

@@ -52,7 +52,7 @@ type Reader struct {
 }
 
 // keyVersions accumulates the archived records of one key. The base backup's record is kept apart from the later
-// records until Reader.emitCurrentKeys merges them.
+// records until Reader.flushMergedRecordsToSink merges them.
 type keyVersions struct {
 	all  replica.KeyRecord
 	base replica.Record
@@ -137,7 +137,7 @@ func (r *Reader) executeReadPlan(p *readPlan, lo, hi uint64) error {
 		if err := mergeCursors(cursors, lo, last, r.mergeRecord); err != nil {
 			return err
 		}
-		if err := r.emitCurrentKeys(); err != nil {
+		if err := r.flushMergedRecordsToSink(); err != nil {
 			return err
 		}
 		lo = last + 1
@@ -196,7 +196,7 @@ func (r *Reader) mergeRecord(c *cursor) error {
 		return nil
 	}
 	if c.token != r.token {
-		if err := r.emitCurrentKeys(); err != nil {
+		if err := r.flushMergedRecordsToSink(); err != nil {
 			return err
 		}
 		r.token = c.token
@@ -246,9 +246,9 @@ func mergeInto(dst, r *replica.Record) error {
 	return err
 }
 
-// emitCurrentKeys merges the records collected for each key in r.keys, and passes one record per key to the sink.
+// flushMergedRecordsToSink merges the records collected for each key in r.keys, and passes one record per key to the sink.
 // It then empties r.keys.
-func (r *Reader) emitCurrentKeys() error {
+func (r *Reader) flushMergedRecordsToSink() error {
 	if len(r.keys) > 1 {
 		slices.SortFunc(r.keys, func(a, b keyVersions) int { return bytes.Compare(a.all.Key, b.all.Key) })
 	}

@@ -20,7 +20,7 @@ import (
 // keepFrom. It also returns the retained uploads that replace them. To keep restores fast, it retains an extra base
 // backup every spacing milliseconds.
 func (c *Catalog) findObsoleteUploads(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
-	heads := c.headObjectNames()
+	heads := c.sortedUploadNames()
 	// A restored cluster needs its parent cluster's uploads until it has base backups of its own. inherited maps
 	// each such parent to the earliest time that must stay restorable.
 	inherited := map[*History]int64{}

@@ -139,7 +139,7 @@ func (r *salvageableCluster) planRead(c *Catalog, token uint64, completeUntil, r
 
 // BestEffortViewAt is like ViewAt, but returns whatever can be read, even if writes are known to be missing.
 func (c *Catalog) BestEffortViewAt(cluster string, at, now int64) (*PointInTimeView, error) {
-	covered, err := c.restorableView(cluster, at, now)
+	covered, err := c.viewIgnoringLaterLoss(cluster, at, now)
 	if err == nil && at != 0 {
 		covered.partial = true
 		return c.ViewAtRestorePoint(covered.RestorePoint(false))

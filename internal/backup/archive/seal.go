@@ -106,8 +106,8 @@ func (k encryptionKey) newSealer(n Name) sealer {
 	return sealer{aead: aead}
 }
 
-// encodePosition encodes the part number and offset of a page or index, for use as additional authenticated data.
-func encodePosition(part, offset int) []byte {
+// encodePositionInUpload encodes the part number and offset of a page or index, for use as additional authenticated data.
+func encodePositionInUpload(part, offset int) []byte {
 	return binary.LittleEndian.AppendUint64(nil, uint64(part)<<32|uint64(offset))
 }
 

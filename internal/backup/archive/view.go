@@ -49,7 +49,7 @@ func errorfWithSentinel(kind error, format string, a ...any) error {
 // ViewAt returns the state at the given time, or the latest archived state if at is 0. cluster is a prefix of a
 // cluster ID. It is needed only if two clusters have written to the archive concurrently.
 func (c *Catalog) ViewAt(cluster string, at, now int64) (*PointInTimeView, error) {
-	v, err := c.restorableView(cluster, at, now)
+	v, err := c.viewIgnoringLaterLoss(cluster, at, now)
 	if err != nil {
 		return nil, err
 	}
@@ -59,9 +59,9 @@ func (c *Catalog) ViewAt(cluster string, at, now int64) (*PointInTimeView, error
 	return v, v.checkUploadLagWithinLimit()
 }
 
-// restorableView returns the state at the given time, or the latest state if at is 0. Unlike Catalog.ViewAt, it
+// viewIgnoringLaterLoss returns the state at the given time, or the latest state if at is 0. Unlike Catalog.ViewAt, it
 // succeeds even if the archive is known to have lost writes after the last restorable time.
-func (c *Catalog) restorableView(cluster string, at, now int64) (*PointInTimeView, error) {
+func (c *Catalog) viewIgnoringLaterLoss(cluster string, at, now int64) (*PointInTimeView, error) {
 	histories, err := c.matchingHistories(cluster)
 	if err != nil {
 		return nil, err
@@ -138,8 +138,8 @@ func (v *PointInTimeView) checkUploadLagWithinLimit() error {
 
 // matchingHistories returns the history whose cluster ID has the given prefix, or all histories if the prefix is
 // empty. It returns an error if there is none.
-func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
-	named := slices.DeleteFunc(slices.Clone(c.Histories), func(h *History) bool { return !strings.HasPrefix(h.Cluster, cluster) })
+func (c *Catalog) matchingHistories(clusterIDPrefix string) ([]*History, error) {
+	named := slices.DeleteFunc(slices.Clone(c.Histories), func(h *History) bool { return !strings.HasPrefix(h.Cluster, clusterIDPrefix) })
 	switch {
 	case c.IsEmpty():
 		return nil, errorfWithSentinel(errs.Invalid, "the archive is empty, or not there; check its address")
@@ -148,11 +148,11 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 			"if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")
 	case len(c.Histories) == 0:
 		return nil, c.notRestorableError(nil, 0)
-	case cluster == "":
+	case clusterIDPrefix == "":
 		return c.Histories, c.CheckNotForked()
 	case len(named) != 1:
 		return nil, errorfWithSentinel(errs.Incompatible, "the archive has %d clusters with the id %s; its newest is another cluster, %s",
-			len(named), cluster, c.Histories[len(c.Histories)-1].Cluster)
+			len(named), clusterIDPrefix, c.Histories[len(c.Histories)-1].Cluster)
 	}
 	return named, nil
 }
@@ -240,7 +240,7 @@ func (v *PointInTimeView) RestorePoint(writesToSameArchive bool) RestorePoint {
 // lost objects that the view needs.
 func (c *Catalog) ViewAtRestorePoint(o RestorePoint) (*PointInTimeView, error) {
 	if !o.Partial {
-		return c.restorableViewAt(o)
+		return c.viewWithoutSalvage(o)
 	}
 	r := findSalvageableCluster(c.salvageableClusters(), o.Cluster)
 	if r == nil {
@@ -249,7 +249,7 @@ func (c *Catalog) ViewAtRestorePoint(o RestorePoint) (*PointInTimeView, error) {
 	return &PointInTimeView{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), salvage: r, partial: true}, nil
 }
 
-func (c *Catalog) restorableViewAt(o RestorePoint) (*PointInTimeView, error) {
+func (c *Catalog) viewWithoutSalvage(o RestorePoint) (*PointInTimeView, error) {
 	histories, err := c.matchingHistories(o.Cluster)
 	if err != nil {
 		return nil, err
@@ -264,12 +264,12 @@ func (c *Catalog) restorableViewAt(o RestorePoint) (*PointInTimeView, error) {
 	return v, v.checkNeededObjectsIntact(o.Cluster)
 }
 
-// ViewsOfWritesSince returns views that together contain all records written since v's time, including tombstones that
+// ViewsCoveringWritesSince returns views that together contain all records written since v's time, including tombstones that
 // later backups have purged.
 //
 // Each restore creates a new cluster, so the records may be spread over a series of clusters, from v's to the named
-// one. ViewsOfWritesSince fails if one of those clusters was restored to a time before v.
-func (c *Catalog) ViewsOfWritesSince(v *PointInTimeView, cluster string) (views []*PointInTimeView, err error) {
+// one. ViewsCoveringWritesSince fails if one of those clusters was restored to a time before v.
+func (c *Catalog) ViewsCoveringWritesSince(v *PointInTimeView, cluster string) (views []*PointInTimeView, err error) {
 	at := int64(never)
 	newest := c.History(cmp.Or(cluster, v.history.Cluster))
 	for h := newest; h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
@@ -309,7 +309,7 @@ func (v *PointInTimeView) WithoutBadObject(ctx context.Context, readErr error) (
 	if err != nil {
 		return nil, err
 	}
-	next, err := c.restorableViewAt(v.RestorePoint(false))
+	next, err := c.viewWithoutSalvage(v.RestorePoint(false))
 	if err == nil {
 		next.usesEarliestBase = v.usesEarliestBase
 	}

@@ -116,7 +116,7 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	if len(w.object) == 0 {
 		w.part.Lo = w.page.lo
 	}
-	w.object = w.sealer.seal(slices.Grow(w.object, w.page.size), w.plain, encodePosition(len(w.Parts), len(w.object)))
+	w.object = w.sealer.seal(slices.Grow(w.object, w.page.size), w.plain, encodePositionInUpload(len(w.Parts), len(w.object)))
 	w.part.Hi = w.page.hi
 	w.Index = w.page.append(w.Index)
 	w.Bytes += int64(w.page.size)
@@ -128,7 +128,7 @@ func (w *Writer) uploadCurrentPart() error {
 	number := len(w.Parts)
 	w.part.Bytes = len(w.object)
 	w.part.IndexBytes = len(w.Index) + w.sealer.overheadBytes()
-	object := w.sealer.seal(w.object, w.Index, encodePosition(number, len(w.object)))
+	object := w.sealer.seal(w.object, w.Index, encodePositionInUpload(number, len(w.object)))
 	w.Parts = append(w.Parts, w.part)
 	w.Index = nil
 	w.object = object[:0]

@@ -111,7 +111,7 @@ func (a *Archiver) Start() {
 	a.life.Go(a.logUploader.loop)
 	a.life.Go(a.maintenance.loop)
 	a.life.Go(a.releaseTombstonesOnLowDisk)
-	a.life.Go(a.saveUnarchivedLowerBounds)
+	a.life.Go(a.saveUnarchivedTimestampBounds)
 }
 
 // Close uploads the remaining writes. The node must have stopped writing. Close retries until ctx ends, and then

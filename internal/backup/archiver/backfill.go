@@ -181,13 +181,13 @@ func (m *maintenanceWorker) checkArchiveHealth(h *archive.History) error {
 			return f
 		}
 	}
-	m.warnOfMissingUnneededObject()
+	m.warnOfHarmlessObjectLoss()
 	return nil
 }
 
-// warnOfMissingUnneededObject warns once that the archive has lost an object that no restore needs. Whatever deleted that
+// warnOfHarmlessObjectLoss warns once that the archive has lost an object that no restore needs. Whatever deleted that
 // object may also delete needed ones.
-func (m *maintenanceWorker) warnOfMissingUnneededObject() {
+func (m *maintenanceWorker) warnOfHarmlessObjectLoss() {
 	if len(m.catalog.Defects) == 0 {
 		return
 	}
@@ -284,8 +284,8 @@ const (
 	renewBase
 )
 
-// backfillConditions holds the node-wide facts that determine which backups the node uploads.
-type backfillConditions struct {
+// backupPlanningInputs holds the node-wide facts that determine which backups the node uploads.
+type backupPlanningInputs struct {
 	closing bool
 	// closingAfterOverflow is set if the node is closing after its upload buffer overflowed. The other owners may not have
 	// archived the dropped writes either.
@@ -305,9 +305,9 @@ type backfillConditions struct {
 	rolledBackAt int64
 }
 
-func (m *maintenanceWorker) currentBackfillConditions(s *auditSnapshot) backfillConditions {
+func (m *maintenanceWorker) currentBackupPlanningInputs(s *auditSnapshot) backupPlanningInputs {
 	waited := run.Since(cmp.Or(m.behindSince, run.Now()))
-	c := backfillConditions{closing: m.archiver.life.Stopped()}
+	c := backupPlanningInputs{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
 	c.logStreamBegan = m.archiver.lastLogSegment().StreamBegan
 	// A closing node usually leaves backups to the other owners. But writes dropped from its full upload buffer may
@@ -345,7 +345,7 @@ type partitionArchiveState struct {
 
 // chooseBackupRenewalAction chooses the action for a partition that this node has fully archived. Such a partition
 // needs at most a newer base backup.
-func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *partitionArchiveState) backfillAction {
+func (c *backupPlanningInputs) chooseBackupRenewalAction(s *auditSnapshot, state *partitionArchiveState) backfillAction {
 	makesBase := func() bool { return !c.closing && s.shouldUploadBaseBackup(state.partition, nil) }
 	switch {
 	case state.Suspect && !s.hasLegacyWriter && makesBase():
@@ -360,7 +360,7 @@ func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *
 
 // chooseCatchUpAction chooses the action for a partition that this node has not fully archived. hasIncremental is
 // true if the node has already uploaded an incremental backup for it.
-func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionArchiveState, hasIncremental bool) backfillAction {
+func (c *backupPlanningInputs) chooseCatchUpAction(s *auditSnapshot, state *partitionArchiveState, hasIncremental bool) backfillAction {
 	p := state.partition
 	// If the data directory was rolled back, the archive may contain writes that the cluster has lost. A restore
 	// replays all archived writes that are newer than its base backup's tombstone GC horizon. Until that horizon
@@ -403,7 +403,7 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 	gapOf := s.newLogGapFinder()
 	statusOf := m.catalog.NewBackupStatusLookup(s.history, m.archiver.collector.now(), m.archiver.Keep)
 	incomplete := m.archiver.store.Damage.IncompletePartitions()
-	c := m.currentBackfillConditions(s)
+	c := m.currentBackupPlanningInputs(s)
 	isCaughtUp = true
 	// Track whether backups have archived all the writes that were dropped when the upload buffer overflowed.
 	droppedWritesSaved := true

@@ -68,9 +68,9 @@ func (b *trafficBudget) chargeAndComputePause(now time.Time, bytes int64, bytesP
 	return time.Duration(max(b.bytes-housekeepingBurstBytes, 0) / bytesPerSecond * float64(time.Second)).Round(time.Millisecond)
 }
 
-// weightedTrafficBytes returns the bucket traffic so far that counts against the housekeeping limit: the bytes
+// trafficBytesForThrottling returns the bucket traffic so far that counts against the housekeeping limit: the bytes
 // written, plus 1/readsPerWrite of the bytes read. Uploads of new log segments are not counted.
-func (a *Archiver) weightedTrafficBytes() int64 {
+func (a *Archiver) trafficBytesForThrottling() int64 {
 	read, written := a.Remote.BulkBytesTransferred()
 	return written + read/readsPerWrite
 }
@@ -81,13 +81,13 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 	a := m.archiver
 	pause := a.newPacer(ctx)
 	waiting, small := archive.CountSegmentsToCompact(m.ownSegments, a.Keep)
-	charged := a.weightedTrafficBytes()
+	charged := a.trafficBytesForThrottling()
 	// Base backups must be renewed and verified even if there are few writes. Allow enough extra bandwidth to
 	// transfer the whole store once per RetentionGracePeriod, which is a day at most.
 	renewalRate := float64(a.store.Engine().Metrics().TableBytes) / archive.RetentionGracePeriod(a.Keep).Seconds()
 	return func() error {
 		for a.currentStreamAndPlacement() == m.audited {
-			traffic := a.weightedTrafficBytes() - charged
+			traffic := a.trafficBytesForThrottling() - charged
 			charged += traffic
 			a.mu.Lock()
 			isOverdue := waiting+len(a.mu.newSegments) > maxWaitingSegments || small > maxWaitingSmallSegments

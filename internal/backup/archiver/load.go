@@ -38,7 +38,7 @@ const (
 func (r *Restorer) OnEpochEntered(e *topology.Epoch) {
 	if r.Store.Loading.PendingPartitions() != nil {
 		origin, _ := archive.ParseRestorePoint(e.Origin) // Restorer.load reports a parse error.
-		r.Store.Clock.AdvancePastRestoredCluster(origin.Ceiling)
+		r.Store.Clock.AdvancePastRestoredStamps(origin.Ceiling)
 	}
 	if r.Archiver != nil {
 		r.Archiver.RecordEpochChange()
@@ -65,7 +65,7 @@ func (r *Restorer) Start() {
 			return
 		}
 		if r.Store.Loading.PendingPartitions() == nil {
-			r.warnIfNotRestoring()
+			r.warnIfRestoreSourceUnused()
 			return
 		}
 		if err := r.load(ctx); err != nil && !r.Life.Stopped() {
@@ -76,8 +76,8 @@ func (r *Restorer) Start() {
 	})
 }
 
-// warnIfNotRestoring logs a warning if the node has a restore source but does not restore from it.
-func (r *Restorer) warnIfNotRestoring() {
+// warnIfRestoreSourceUnused logs a warning if the node has a restore source but does not restore from it.
+func (r *Restorer) warnIfRestoreSourceUnused() {
 	switch place := r.Store.Place(); {
 	case r.Source == nil || (place.Origin != "" && r.Store.Self.Newcomer):
 	case !r.Source.IfArchived:
@@ -338,7 +338,7 @@ func (l *partitionLoader) ingest(ctx context.Context, toLoad ring.Set, read read
 		done := l.place.Ring.NewSet()
 		bytes := 0
 		until := run.Now().Add(chunkTime)
-		err := l.restorer.Store.Loading.Ingest(func(in *lsm.Intake) (ring.Set, error) {
+		err := l.restorer.Store.Loading.LoadPartitions(func(in *lsm.Intake) (ring.Set, error) {
 			for p := range toLoad.All() {
 				lo, hi := l.place.Tokens(p)
 				n, err := read(in, lo, hi)

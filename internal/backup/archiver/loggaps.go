@@ -157,9 +157,9 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 	return fill
 }
 
-// saveUnarchivedLowerBounds periodically saves a lower bound for the timestamps of the writes that are not archived
+// saveUnarchivedTimestampBounds periodically saves a lower bound for the timestamps of the writes that are not archived
 // yet. After a crash, the node then has to back up only the records above that bound.
-func (a *Archiver) saveUnarchivedLowerBounds() {
+func (a *Archiver) saveUnarchivedTimestampBounds() {
 	var saved uint64
 	for a.life.SleepUnlessStopped(floorInterval + a.store.Self.TimerJitter()) {
 		stamp := min(a.collector.highestLoggedTimestamp(), a.store.Clock.TimestampAtNowPlus(-floorLag))

@@ -113,12 +113,12 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 		}
 	}
 	var pinPoint *store.ArchivePosition
-	if when == flushAtClose || up.shouldAdvanceTombstoneRetention() {
+	if when == flushAtClose || up.shouldReleaseTombstones() {
 		pinPoint = up.archiver.store.Hold.CapturePosition()
 		up.pinSampledAt = run.Now()
 	}
 	if when == flushIfDue && !up.isUploadDue() {
-		up.advanceTombstoneRetention(pinPoint)
+		up.releaseArchivedTombstones(pinPoint)
 		return nil
 	}
 	up.sending = up.archiver.collector.swapBatch(up.free)
@@ -135,13 +135,13 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	return up.uploadBatch(ctx, when == flushAtClose)
 }
 
-// shouldAdvanceTombstoneRetention reports whether it is time to let the store purge more of the archived
+// shouldReleaseTombstones reports whether it is time to let the store purge more of the archived
 // tombstones. The store keeps all tombstones after a log position called the pin. The pin advances every
 // pinInterval, and is set immediately if there is none.
 //
 // The pin also advances as soon as partitions change owners. If the archived log later has a gap, a backup can fill
 // that gap only for the partitions that the node already owned at the pin.
-func (up *logUploader) shouldAdvanceTombstoneRetention() bool {
+func (up *logUploader) shouldReleaseTombstones() bool {
 	pin := up.archiver.store.Hold.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()
 	return isOutdated || run.Since(up.pinSampledAt) >= pinInterval
@@ -251,7 +251,7 @@ func (up *logUploader) uploadBatch(ctx context.Context, nodeIsClosing bool) erro
 	up.archiver.mu.Unlock()
 	up.archiver.collector.markBatchSent(u.Idle)
 	up.archiver.maintenance.wake.Set()
-	up.advanceTombstoneRetention(b.pinPoint)
+	up.releaseArchivedTombstones(b.pinPoint)
 	up.archiver.LocalState.update(func(r *savedState) {
 		r.Stored = true
 		r.Missed = false
@@ -278,10 +278,10 @@ func (up *logUploader) uploadTopologyChanges(ctx context.Context, b *logBatch) e
 	return nil
 }
 
-// advanceTombstoneRetention tells the store that all writes before the given position are archived, so that compactions
+// releaseArchivedTombstones tells the store that all writes before the given position are archived, so that compactions
 // may purge their tombstones. While the archived log has an unfilled gap, it does nothing, because the
 // backup that fills the gap needs the tombstones.
-func (up *logUploader) advanceTombstoneRetention(to *store.ArchivePosition) {
+func (up *logUploader) releaseArchivedTombstones(to *store.ArchivePosition) {
 	old := up.archiver.store.Hold.PinnedPosition()
 	switch {
 	case to == nil:

@@ -43,7 +43,7 @@ var errInterrupted = errors.New("kvstore: interrupted")
 
 // A streamAndPlacement identifies this node's current gapless sequence of log segments, and the current assignment
 // of partitions to owners. When either changes, the node must check again what the archive lacks.
-type streamAndPlacement struct{ stream, placement uint64 }
+type streamAndPlacement struct{ stream, ownershipEpoch uint64 }
 
 // maintenanceWorker audits the bucket, uploads base and incremental backups, compacts log segments and prunes. Its fields
 // are owned by loop, and by Close after loop has returned.
@@ -153,7 +153,7 @@ func (m *maintenanceWorker) nextAuditTime() time.Time {
 	case m.unfinished:
 		pause = 0
 	case !m.behindSince.IsZero():
-		pause = recheckDelay(m.auditedAt.Sub(m.behindSince))
+		pause = archiveRecheckDelay(m.auditedAt.Sub(m.behindSince))
 	case m.auditedAt.Sub(m.wroteAt) < busyFor:
 		pause = busyAuditInterval * owners
 	}
@@ -161,8 +161,8 @@ func (m *maintenanceWorker) nextAuditTime() time.Time {
 		m.archiver.store.Self.TimerJitter())
 }
 
-// recheckDelay returns the delay before rechecking a problem that has lasted for the given duration.
-func recheckDelay(problemAge time.Duration) time.Duration {
+// archiveRecheckDelay returns the delay before rechecking a problem that has lasted for the given duration.
+func archiveRecheckDelay(problemAge time.Duration) time.Duration {
 	return min(max(problemAge/4, minRecheckDelay), maxRecheckDelay)
 }
 
@@ -222,7 +222,7 @@ func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cl
 	m.toNotify = unheard
 	m.remindAt = time.Time{}
 	if isOwed {
-		m.remindAt = run.Now().Add(recheckDelay(waited) + m.archiver.store.Self.TimerJitter())
+		m.remindAt = run.Now().Add(archiveRecheckDelay(waited) + m.archiver.store.Self.TimerJitter())
 	}
 }
 

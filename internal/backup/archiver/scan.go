@@ -150,7 +150,7 @@ func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask)
 	pause := m.archiver.newPacer(ctx)
 	return func() error {
 		now := m.archiver.currentStreamAndPlacement()
-		if now.stream != m.audited.stream || (now.placement != m.audited.placement && task.gap == nil) {
+		if now.stream != m.audited.stream || (now.ownershipEpoch != m.audited.ownershipEpoch && task.gap == nil) {
 			return errInterrupted
 		}
 		return pause(pace.Archive)

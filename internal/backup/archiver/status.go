@@ -66,7 +66,7 @@ type memberProgressReport struct {
 func (a *Archiver) localReport() memberProgressReport {
 	last := a.lastLogSegment()
 	known := a.lastAuditResult()
-	r := memberProgressReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement,
+	r := memberProgressReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.ownershipEpoch,
 		Audited: known.at, Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
 		// Read the time before checking for writes, so that no earlier write is overlooked.
@@ -127,7 +127,7 @@ func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, uploadTh
 	}
 	own <- cluster.Answer{Body: a.handleReportRequest(v, key)}
 	reports := make([]memberProgressReport, len(v.Nodes))
-	for i, answer := range a.cluster.AskAll(v, opArchive, key, own, run.Now().Add(reportTimeout+a.cluster.ExtraNetworkDelay(v)))(ctx) {
+	for i, answer := range a.cluster.AskAll(v, opArchive, key, own, run.Now().Add(reportTimeout+a.cluster.ExtraTimeoutForSlowNetwork(v)))(ctx) {
 		_, text, err := replica.CutReply(answer.Body)
 		if answer.Err == errs.Older && v.HoldsData(i) {
 			reports[i].Fault = wording.For(ctx).Of("it keeps no archive; give all members the same {Options.Archive|--archive}")

@@ -69,10 +69,10 @@ func (b tableOverlayFS) Open(name string) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return unsyncedFile{f}, nil
+	return syncIgnoringFile{f}, nil
 }
 
-// An unsyncedFile ignores Sync, which read-only media may refuse.
-type unsyncedFile struct{ vfs.File }
+// An syncIgnoringFile ignores Sync, which read-only media may refuse.
+type syncIgnoringFile struct{ vfs.File }
 
-func (unsyncedFile) Sync() error { return nil }
+func (syncIgnoringFile) Sync() error { return nil }

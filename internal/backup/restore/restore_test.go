@@ -246,7 +246,7 @@ func TestRestoreInterrupted(t *testing.T) {
 		}))))
 		require.Len(c.T, scannedKeys(c.T, s.restore(kvstore.Options{}, older)), 1, "nothing of the first attempt stays")
 		for i, cut := range cuts {
-			if !sim.IsFullRun() && i%41 != 0 && i < len(cuts)-8 {
+			if !sim.ShouldRunAllSeeds() && i%41 != 0 && i < len(cuts)-8 {
 				continue
 			}
 			if _, err := cut.Stat("/new/restore.tmp"); err == nil {

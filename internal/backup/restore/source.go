@@ -134,7 +134,7 @@ func (src *cursor) record() replica.Record {
 func (src *source) copyHints(to *store.OfflineStore) error {
 	var batch []lsm.Record
 	var size int64
-	for e, err := range src.store.Store.ScanOutbox {
+	for e, err := range src.store.Store.ScanHintEntries {
 		if err != nil {
 			return err
 		} else if !bytes.HasPrefix(e.Key, []byte(replica.HintPrefix)) {

@@ -135,7 +135,7 @@ func (c *Caller) NarrowUngrouped(scanPrefix string) (longerPrefix string, ok boo
 	if r == nil {
 		return scanPrefix, false
 	}
-	return r.read.narrowPrefix(scanPrefix)
+	return r.read.longestEquivalentPrefix(scanPrefix)
 }
 
 // May reports whether the caller may perform an operation of the given class on target. For List and Follow, target
@@ -286,7 +286,7 @@ func (e redactedError) Unwrap() error { return e.error }
 // Returning endToken itself could leak a key that the caller may not read, because a short key can be recovered
 // from its hash. Unless the caller may read all keys, Blur therefore rounds endToken down by less than 1/16 of the
 // scanned range. The next page reads that part again.
-func (c *Caller) Blur(startToken, endToken uint64) (roundedToken uint64) {
+func (c *Caller) Blur(startToken, endToken uint64) (obscuredResumeToken uint64) {
 	if endToken <= startToken || c.SeesAll() {
 		return endToken
 	}
@@ -304,16 +304,16 @@ func MarkMonitoringCall(ctx context.Context) context.Context {
 // IsMonitoringCall reports whether ctx comes from MarkMonitoringCall.
 func IsMonitoringCall(ctx context.Context) bool { return ctx.Value(monitoringContextKey{}) != nil }
 
-type reportCallerContextKey struct{}
+type diagnosticsViewerContextKey struct{}
 
-// ContextWithReportCaller returns a context that restricts diagnostic reports, such as the hot keys, to the keys that c
+// ContextWithDiagnosticsViewer returns a context that restricts diagnostic reports, such as the hot keys, to the keys that c
 // may read.
-func ContextWithReportCaller(ctx context.Context, c *Caller) context.Context {
-	return context.WithValue(ctx, reportCallerContextKey{}, c)
+func ContextWithDiagnosticsViewer(ctx context.Context, c *Caller) context.Context {
+	return context.WithValue(ctx, diagnosticsViewerContextKey{}, c)
 }
 
-// ReportCallerFromContext returns the caller that was passed to ContextWithReportCaller, or nil.
-func ReportCallerFromContext(ctx context.Context) *Caller {
-	c, _ := ctx.Value(reportCallerContextKey{}).(*Caller)
+// DiagnosticsViewerFromContext returns the caller that was passed to ContextWithDiagnosticsViewer, or nil.
+func DiagnosticsViewerFromContext(ctx context.Context) *Caller {
+	c, _ := ctx.Value(diagnosticsViewerContextKey{}).(*Caller)
 	return c
 }

@@ -62,10 +62,10 @@ func buildPrefixTree(sorted []string) *prefixTree {
 
 func (p *prefixTree) isLeaf() bool { return p != nil && p.branches == nil }
 
-// candidateSubtree walks down the tree along name, and returns the subtree where the walk ends, or nil if no branch
+// subtreeThatMayMatch walks down the tree along name, and returns the subtree where the walk ends, or nil if no branch
 // matches. It compares only the bytes at which the tree branches, so the caller must compare the other bytes of
 // name.
-func (p *prefixTree) candidateSubtree(name string) *prefixTree {
+func (p *prefixTree) subtreeThatMayMatch(name string) *prefixTree {
 	for p != nil && !p.isLeaf() && len(name) > len(p.shared) {
 		i := slices.Index(p.branchBytes, name[len(p.shared)])
 		if i < 0 {
@@ -78,15 +78,15 @@ func (p *prefixTree) candidateSubtree(name string) *prefixTree {
 
 // covers reports whether name begins with one of the prefixes.
 func (p *prefixTree) covers(name string) bool {
-	p = p.candidateSubtree(name)
+	p = p.subtreeThatMayMatch(name)
 	return p.isLeaf() && strings.HasPrefix(name, p.shared)
 }
 
-// narrowPrefix extends prefix as far as possible without excluding any name that the set matches. For example, the
+// longestEquivalentPrefix extends prefix as far as possible without excluding any name that the set matches. For example, the
 // set {"user/a", "user/b"} narrows "us" to "user/". If the set matches no name with that prefix, it returns prefix
 // and false.
-func (p *prefixTree) narrowPrefix(prefix string) (longer string, ok bool) {
-	p = p.candidateSubtree(prefix)
+func (p *prefixTree) longestEquivalentPrefix(prefix string) (longer string, ok bool) {
+	p = p.subtreeThatMayMatch(prefix)
 	if p != nil && strings.HasPrefix(p.shared, prefix) {
 		return p.shared, true
 	}
@@ -95,7 +95,7 @@ func (p *prefixTree) narrowPrefix(prefix string) (longer string, ok bool) {
 
 // overlapsPrefix reports whether the set covers any name that starts with prefix.
 func (p *prefixTree) overlapsPrefix(prefix string) bool {
-	_, ok := p.narrowPrefix(prefix)
+	_, ok := p.longestEquivalentPrefix(prefix)
 	return ok
 }
 

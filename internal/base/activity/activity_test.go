@@ -25,12 +25,12 @@ func TestHotKeyAmongAMillionAndThenAtLowTraffic(t *testing.T) {
 				time.Sleep(time.Millisecond)
 			}
 		}
-		require.InEpsilon(t, 1000, h.Rates(ReadablePrefixes{""})[ring.Token("hot")].WritesPerSecond, 0.15)
+		require.InEpsilon(t, 1000, h.Rates(AllowedKeyPrefixes{""})[ring.Token("hot")].WritesPerSecond, 0.15)
 		for range 120 {
 			h.RecordAccess("rare", false)
 			time.Sleep(time.Second)
 		}
-		rates := h.Rates(ReadablePrefixes{""})
+		rates := h.Rates(AllowedKeyPrefixes{""})
 		require.Len(t, rates, 1)
 		require.EqualValues(t, 1, rates[ring.Token("rare")].ReadsPerSecond)
 	})
@@ -40,8 +40,8 @@ func TestMemoryIsFixed(t *testing.T) {
 	h := NewHotKeys()
 	key := group.Key("g", strings.Repeat("k", 60_000))
 	require.Zero(t, testing.AllocsPerRun(100, func() { h.RecordAccess(key, false) }))
-	require.True(t, h.Rates(ReadablePrefixes{"g"})[ring.Token(key)].Truncated)
-	require.Empty(t, h.Rates(ReadablePrefixes{"f", "gg", "k"}))
+	require.True(t, h.Rates(AllowedKeyPrefixes{"g"})[ring.Token(key)].Truncated)
+	require.Empty(t, h.Rates(AllowedKeyPrefixes{"f", "gg", "k"}))
 	const maxCallBytes = unsafe.Sizeof(report.SlowCall{}) + 3*report.MaxNameBytes
 	require.Less(t, int(unsafe.Sizeof(*h)+unsafe.Sizeof(WaitLog{})+2*maxLoggedCalls*maxCallBytes), 1_000_000)
 }

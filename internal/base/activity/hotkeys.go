@@ -95,9 +95,9 @@ func NewHotKeys() *HotKeys {
 	return h
 }
 
-// refreshCurrentInterval reads the clock, and returns the number of the current interval of the sliding window. It caches
+// refreshSlidingWindowPosition reads the clock, and returns the number of the current interval of the sliding window. It caches
 // the number until that interval ends.
-func (h *HotKeys) refreshCurrentInterval() (intervalNumber int64) {
+func (h *HotKeys) refreshSlidingWindowPosition() (intervalNumber int64) {
 	uptime := run.Since(h.started)
 	interval := int64(uptime / intervalLength)
 	h.interval.Store(interval)
@@ -128,7 +128,7 @@ func (h *HotKeys) RecordAccess(key string, isWrite bool) {
 	if group.LooksLikeGroupKey(key) {
 		if groupName, name, ok := group.Split(key); ok {
 			h.addCallCounts(ring.Token(key), calls, groupKey, groupName, name)
-			h.addToGroup(groupName, calls)
+			h.addKeyGroupCallCounts(groupName, calls)
 			return
 		}
 	}
@@ -137,10 +137,10 @@ func (h *HotKeys) RecordAccess(key string, isWrite bool) {
 
 // RecordScan records a scan of a group as one read.
 func (h *HotKeys) RecordScan(groupName report.Text) {
-	h.addToGroup(string(groupName), callCounts{reads: 1})
+	h.addKeyGroupCallCounts(string(groupName), callCounts{reads: 1})
 }
 
-func (h *HotKeys) addToGroup(groupName string, calls callCounts) {
+func (h *HotKeys) addKeyGroupCallCounts(groupName string, calls callCounts) {
 	// Invert the hash, so that a key group and a key with the same name are counted separately.
 	h.addCallCounts(^ring.Token(groupName), calls, wholeGroup, groupName, "")
 }
@@ -150,7 +150,7 @@ func (h *HotKeys) addToGroup(groupName string, calls callCounts) {
 func (h *HotKeys) addCallCounts(hash uint64, calls callCounts, kind nameKind, groupName, key string) {
 	interval := h.interval.Load()
 	if interval == unknownInterval {
-		interval = h.refreshCurrentInterval()
+		interval = h.refreshSlidingWindowPosition()
 	}
 	s := &h.shards[hash%shards]
 	s.Lock()
@@ -222,7 +222,7 @@ func (e *hotKeyEntry) totals() (reads, writes uint64) {
 
 // Rates returns the call rates of the busiest keys and key groups that match readablePrefixes. The map is keyed by
 // hash, because two long keys may be equal once they are truncated for the report.
-func (h *HotKeys) Rates(readablePrefixes ReadablePrefixes) map[uint64]report.HotKey {
+func (h *HotKeys) Rates(readablePrefixes AllowedKeyPrefixes) map[uint64]report.HotKey {
 	uptime := run.Since(h.started)
 	window := min(uptime, (intervals-1)*intervalLength+uptime%intervalLength)
 	seconds := max(window.Seconds(), 1)

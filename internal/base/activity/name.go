@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/report"
 )
 
-// ReportNameForKey converts a stored key to the form shown in reports, which separates a grouped key from its group. The
+// DisplayNameOfKey converts a stored key to the form shown in reports, which separates a grouped key from its group. The
 // result shares memory with key.
-func ReportNameForKey(key string) report.Name {
+func DisplayNameOfKey(key string) report.Name {
 	if g, name, ok := group.Split(key); ok {
 		return report.Name{Kind: report.GroupKey, Group: report.Text(g), Key: report.Text(name)}
 	}
@@ -38,12 +38,12 @@ func KeyOrGroupName(n report.Name) report.Text {
 	return n.Group
 }
 
-// ReadablePrefixes lists the key prefixes that a client may read, and is used to hide other keys from its reports. The list
+// AllowedKeyPrefixes lists the key prefixes that a client may read, and is used to hide other keys from its reports. The list
 // is sorted, and no prefix starts with another. An empty list allows no key.
-type ReadablePrefixes []report.Text
+type AllowedKeyPrefixes []report.Text
 
-// NewReadablePrefixes returns a list that allows the keys with the given prefixes.
-func NewReadablePrefixes(prefixes ...string) (r ReadablePrefixes) {
+// NewAllowedKeyPrefixes returns a list that allows the keys with the given prefixes.
+func NewAllowedKeyPrefixes(prefixes ...string) (r AllowedKeyPrefixes) {
 	for _, p := range prefixes {
 		r = append(r, report.Text(p))
 	}
@@ -52,10 +52,10 @@ func NewReadablePrefixes(prefixes ...string) (r ReadablePrefixes) {
 }
 
 // AllowsAll reports whether the prefixes cover every key.
-func (r ReadablePrefixes) AllowsAll() bool { return len(r) > 0 && r[0] == "" }
+func (r AllowedKeyPrefixes) AllowsAll() bool { return len(r) > 0 && r[0] == "" }
 
 // Allows reports whether the key or group n starts with one of the readable prefixes.
-func (r ReadablePrefixes) Allows(n report.Name) bool {
+func (r AllowedKeyPrefixes) Allows(n report.Name) bool {
 	text := KeyOrGroupName(n)
 	i, found := slices.BinarySearch(r, text)
 	return found || (i > 0 && strings.HasPrefix(string(text), string(r[i-1])))

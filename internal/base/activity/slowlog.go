@@ -41,7 +41,7 @@ func (l *SlowLog) Add(call report.SlowCall) {
 }
 
 // Recent returns the recent slow and failed calls. It redacts the keys that do not match readablePrefixes.
-func (l *SlowLog) Recent(now time.Time, readablePrefixes ReadablePrefixes) (calls []report.SlowCall) {
+func (l *SlowLog) Recent(now time.Time, readablePrefixes AllowedKeyPrefixes) (calls []report.SlowCall) {
 	for _, r := range []*callRingBuffer{&l.slow, &l.failed} {
 		for i := range r.calls {
 			stored := r.calls[i].Load()

@@ -44,12 +44,12 @@ func Encode(key string) string {
 // IsEncoded reports whether cursor starts like a result of Encode. It does not verify the checksum.
 func IsEncoded(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 
-// IsItemName reports whether s is the name of an item in a key group, rather than a cursor. Users may pass either
+// IsItemNameRatherThanCursor reports whether s is the name of an item in a key group, rather than a cursor. Users may pass either
 // to resume the scan of a group.
 //
 // A corrupted cursor still counts as a cursor. A key from another group counts as an item name, because a secondary
 // index may name its items after the keys that they point to.
-func IsItemName(s, scannedGroup string) bool {
+func IsItemNameRatherThanCursor(s, scannedGroup string) bool {
 	return s != "" && !IsEncoded(s) && !isMangledGroupKey(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
 }
 

@@ -285,10 +285,10 @@ var switches = map[string]*bool{
 
 // Switch returns the variable that enables the named rule, so that a test can disable the rule before it opens any
 // node or LSM tree. It panics if the name is unknown.
-func Switch(name string) (ruleEnabled *bool) {
-	rule := switches[name]
+func Switch(ruleName string) (ruleEnabled *bool) {
+	rule := switches[ruleName]
 	if rule == nil {
-		panic("no rule " + name)
+		panic("no rule " + ruleName)
 	}
 	return rule
 }

@@ -205,8 +205,8 @@ func wasNeverSent(err error) bool {
 	return errors.Is(err, transport.ErrDown) && !errors.Is(err, transport.ErrClosed)
 }
 
-// FromCRDT converts an error of package crdt into a public error about the counter, set or map at key.
-func FromCRDT(key string, err error) error {
+// FromCRDTError converts an error of package crdt into a public error about the counter, set or map at key.
+func FromCRDTError(key string, err error) error {
 	switch {
 	case errors.Is(err, crdt.ErrOverflow):
 		return fmt.Errorf("%w: key %s", Overflow, group.Quote(key))

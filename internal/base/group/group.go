@@ -91,7 +91,7 @@ func ParsePrefix(prefix string) (group string, ok bool) {
 // group, that is the group's narrow range. Otherwise it is the whole hash space.
 func TokenRange(prefix string) (lo, hi uint64) {
 	if group, ok := ParsePrefix(prefix); ok {
-		lo = firstToken(group)
+		lo = tokenRangeStart(group)
 		return lo, lo | math.MaxUint32
 	}
 	return 0, math.MaxUint64
@@ -109,12 +109,12 @@ func Quote(key string) string {
 	return strconv.Quote(key)
 }
 
-// firstToken returns the lowest token (key hash) that a key of the group can have. It never falls into the range at
+// tokenRangeStart returns the lowest token (key hash) that a key of the group can have. It never falls into the range at
 // the top of the hash space, which ring.Token reserves for system keys.
-func firstToken(group string) uint64 { return ring.Token(group) &^ math.MaxUint32 }
+func tokenRangeStart(group string) uint64 { return ring.Token(group) &^ math.MaxUint32 }
 
 func appendPrefix(b []byte, group string) []byte {
-	b = binary.BigEndian.AppendUint32(append(b, markerByte), uint32(firstToken(group)>>32))
+	b = binary.BigEndian.AppendUint32(append(b, markerByte), uint32(tokenRangeStart(group)>>32))
 	return append(binary.AppendUvarint(b, uint64(len(group))), group...)
 }
 
@@ -134,15 +134,15 @@ func cutPrefix(s string) (group, rest string, ok bool) {
 	}
 	group = rest[n:][:length]
 	rest = rest[n:][length:]
-	if decodeFirstToken(s) != firstToken(group) {
+	if decodeTokenRangeStart(s) != tokenRangeStart(group) {
 		return "", "", false
 	}
 	return group, rest, true
 }
 
-// decodeFirstToken returns the start of a group's hash range, which is stored in the header of the group key or
+// decodeTokenRangeStart returns the start of a group's hash range, which is stored in the header of the group key or
 // prefix s.
-func decodeFirstToken(s string) uint64 {
+func decodeTokenRangeStart(s string) uint64 {
 	return uint64(binary.BigEndian.Uint32([]byte(s[1:rangeEnd]))) << 32
 }
 
@@ -164,7 +164,7 @@ func appendKey(b []byte, group, name string) []byte {
 	}
 	b = binary.LittleEndian.AppendUint64(b, 0)
 	zeroSuffixHash := xxhash.Sum64(b)
-	token := firstToken(group) | zeroSuffixHash&math.MaxUint32
+	token := tokenRangeStart(group) | zeroSuffixHash&math.MaxUint32
 	return binary.LittleEndian.AppendUint64(b[:len(b)-wordBytes], suffixForHash(zeroSuffixHash, token))
 }
 
@@ -173,7 +173,7 @@ func hasValidHashSuffix(key string) bool {
 	token := xxhash.Sum64String(key)
 	last := binary.LittleEndian.Uint64([]byte(key[len(key)-wordBytes:]))
 	zeroSuffixHash := finalizeHash(unfinalizeHash(token) ^ bits.RotateLeft64(last*prime2, 31)*prime1)
-	return token == decodeFirstToken(key)|zeroSuffixHash&math.MaxUint32
+	return token == decodeTokenRangeStart(key)|zeroSuffixHash&math.MaxUint32
 }
 
 // The primes of xxHash64, and the inverses of the first three modulo 2⁶⁴.

@@ -66,7 +66,7 @@ func TestWhatOnlyLooksLikeAGroup(t *testing.T) {
 func TestSteeringAloneMakesNoKey(t *testing.T) {
 	steered := func(unsteered string) string {
 		from := xxhash.Sum64String(unsteered + strings.Repeat("\x00", wordBytes))
-		return string(binary.LittleEndian.AppendUint64([]byte(unsteered), suffixForHash(from, decodeFirstToken(unsteered)|from&math.MaxUint32)))
+		return string(binary.LittleEndian.AppendUint64([]byte(unsteered), suffixForHash(from, decodeTokenRangeStart(unsteered)|from&math.MaxUint32)))
 	}
 	head := Prefix("flags")[:rangeEnd]
 	require.Equal(t, Key("flags", "a"), steered(head+"\x05flagsa\x04\x04\x04\x04"))

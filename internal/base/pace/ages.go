@@ -45,8 +45,8 @@ func (l *BacklogAges) MarkJobActive(now time.Time, job JobKind) (backlogAge time
 }
 
 // EnsureAgeAtLeast records that the job is active, and that its outstanding work has at least the given age.
-func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, age time.Duration) {
-	l[job].since = now.Add(-max(age, l.MarkJobActive(now, job)))
+func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, minBacklogAge time.Duration) {
+	l[job].since = now.Add(-max(minBacklogAge, l.MarkJobActive(now, job)))
 }
 
 // SchedulePause records and returns how long the job must pause after working for the given time.

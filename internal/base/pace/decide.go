@@ -140,7 +140,7 @@ func RateLimitFor(l NodeLoad, job JobKind, backlogAge time.Duration) RateLimit {
 	if !l.HasActiveCallers {
 		return RateLimit{Share: 1, LogRate: l.SpareLogRate}
 	}
-	idle := l.idleShare(job)
+	idle := l.shareFromSpareCapacity(job)
 	urgency := l.guaranteedShare(job, backlogAge)
 	logRate := urgency * latencyHeadroom(l.WriteDelay, maxWriteDelay) * catchUpFactor * float64(l.CallerWriteRate)
 	if job == CatchUp {
@@ -156,8 +156,8 @@ func RateLimitFor(l NodeLoad, job JobKind, backlogAge time.Duration) RateLimit {
 	return RateLimit{Share: share, LogRate: max(l.SpareLogRate, int64(logRate))}
 }
 
-// idleShare returns the fraction of time for which a job may run on capacity that nothing of higher priority needs.
-func (l NodeLoad) idleShare(job JobKind) (fractionOfTime float64) {
+// shareFromSpareCapacity returns the fraction of time for which a job may run on capacity that nothing of higher priority needs.
+func (l NodeLoad) shareFromSpareCapacity(job JobKind) (fractionOfTime float64) {
 	reserve := idleCoreReserve * l.Cores
 	delay := l.callerDelay()
 	switch {

@@ -68,7 +68,7 @@ func (d *ReadLimiter) RecordRead(now time.Time, took time.Duration, concurrent i
 	sustained := false
 	if d.IsCheckingCongestion() {
 		d.check.addRead(now, took, concurrent, queued)
-		sustained = d.check.isMostReadTimeQueued()
+		sustained = d.check.isDominatedByQueuedReads()
 	}
 	switch {
 	case sustained && d.check.isComplete(now):
@@ -132,7 +132,7 @@ func (c *congestionCheck) addRead(now time.Time, took time.Duration, concurrent 
 	}
 }
 
-func (c *congestionCheck) isMostReadTimeQueued() bool {
+func (c *congestionCheck) isDominatedByQueuedReads() bool {
 	return float64(c.queuedTime) > queuedShare*float64(c.totalTime)
 }
 

@@ -64,7 +64,7 @@ func newIdleMeter(sample func() cpuSample) *IdleMeter {
 func (m *IdleMeter) Read() (cores, idle float64) {
 	if m.sampling.TryLock() {
 		if last := m.last.Load(); Since(last.at) >= idleSampleInterval {
-			m.last.Store(last.nextWithAverages(m.sample()))
+			m.last.Store(last.computeMovingAveragesFor(m.sample()))
 		}
 		m.sampling.Unlock()
 	}
@@ -76,12 +76,12 @@ func (m *IdleMeter) Read() (cores, idle float64) {
 // that comes in bursts causes such waits even if cores are idle on average.
 func (m *IdleMeter) SchedulingDelay() time.Duration { return m.last.Load().coreDelay }
 
-// nextWithAverages fills in the moving averages of a new sample and returns it. The receiver is the previous
+// computeMovingAveragesFor fills in the moving averages of a new sample and returns it. The receiver is the previous
 // sample.
 //
 // The number of idle cores is the lower of two measurements: the unused part of this process's CPU quota, and the
 // cores that no process was using.
-func (c *cpuSample) nextWithAverages(next cpuSample) *cpuSample {
+func (c *cpuSample) computeMovingAveragesFor(next cpuSample) *cpuSample {
 	passed := float64(next.at.Sub(c.at))
 	idle := 0.0
 	if next.used > 0 {

@@ -86,12 +86,14 @@ func (l *Lifecycle) RunUntilStop(ctx context.Context, work func(context.Context)
 	return work(ctx)
 }
 
-// Deadline returns the deadline for a call that starts now: ctx's deadline or MaxRequest from now, whichever is
+// CallDeadline returns the deadline for a call that starts now: ctx's deadline or MaxRequest from now, whichever is
 // earlier. It returns an error if ctx is done.
-func (l *Lifecycle) Deadline(ctx context.Context) (time.Time, error) { return l.DeadlineAt(ctx, Now()) }
+func (l *Lifecycle) CallDeadline(ctx context.Context) (time.Time, error) {
+	return l.CallDeadlineAt(ctx, Now())
+}
 
-// DeadlineAt is like Deadline, but takes the current time as an argument.
-func (l *Lifecycle) DeadlineAt(ctx context.Context, now time.Time) (time.Time, error) {
+// CallDeadlineAt is like Deadline, but takes the current time as an argument.
+func (l *Lifecycle) CallDeadlineAt(ctx context.Context, now time.Time) (time.Time, error) {
 	d := now.Add(l.MaxRequest)
 	if t, ok := ctx.Deadline(); ok && t.Before(d) {
 		d = t

@@ -94,7 +94,7 @@ func (t *Tally) Add(token uint64, name report.Name, bytes, weight int64) {
 	t.trackKeyIfAmongLargest(report.NamedSize{Name: name, Size: report.Size{Keys: 1, Bytes: bytes}})
 	if name.Kind == report.GroupKey {
 		whole := report.Name{Kind: report.Group, Group: name.Group}
-		t.addGroup(KeyGroupSize{report.NamedSize{Name: whole, Size: size}, uint32(token >> 32)})
+		t.addKeyGroup(KeyGroupSize{report.NamedSize{Name: whole, Size: size}, uint32(token >> 32)})
 	}
 }
 
@@ -156,7 +156,7 @@ func keepLargest(rows []report.NamedSize) []report.NamedSize {
 	return rows[:min(len(rows), maxLargest)]
 }
 
-func (t *Tally) addGroup(g KeyGroupSize) {
+func (t *Tally) addKeyGroup(g KeyGroupSize) {
 	// Look for an existing entry for this key group. Its keys share the high bits of their tokens (g.Range), and
 	// keys arrive in token order, so only the end of the list needs to be searched.
 	text := g.Group[:min(len(g.Group), report.MaxNameBytes)]
@@ -167,15 +167,15 @@ func (t *Tally) addGroup(g KeyGroupSize) {
 		}
 	}
 	if len(t.groups) > 2*maxSampledGroups {
-		t.mergeAndTrimGroups(maxSampledGroups)
+		t.keepLargestKeyGroups(maxSampledGroups)
 	}
 	g.Name = activity.TruncatedCopy(g.Name)
 	t.groups = append(t.groups, g)
 }
 
-// mergeAndTrimGroups adds up the entries that belong to the same key group, and keeps only the largest key groups,
+// keepLargestKeyGroups adds up the entries that belong to the same key group, and keeps only the largest key groups,
 // up to limit. It also keeps those at both ends of the scanned range, which may have more keys outside the range.
-func (t *Tally) mergeAndTrimGroups(limit int) {
+func (t *Tally) keepLargestKeyGroups(limit int) {
 	type keyGroupID struct {
 		text  report.Text
 		token uint32
@@ -201,7 +201,7 @@ func (t *Tally) mergeAndTrimGroups(limit int) {
 // CorrectLargestGroupSizes keeps only the maxLargest largest key groups. It calls the given function for each,
 // largest first, and stores the result as the group's size.
 func (t *Tally) CorrectLargestGroupSizes(correct func(KeyGroupSize) report.Size) {
-	t.mergeAndTrimGroups(maxSampledGroups)
+	t.keepLargestKeyGroups(maxSampledGroups)
 	slices.SortFunc(t.groups, func(a, b KeyGroupSize) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })
 	t.groups = t.groups[:min(len(t.groups), maxLargest)]
 	for i, g := range t.groups {
@@ -219,7 +219,7 @@ type Counts struct {
 
 // Counts returns the tally's contents.
 func (t *Tally) Counts() Counts {
-	t.mergeAndTrimGroups(maxSampledGroups)
+	t.keepLargestKeyGroups(maxSampledGroups)
 	prefixes := t.evictSmallestPrefixes()
 	return Counts{t.total, t.dropped, prefixes, keepLargest(t.keys), t.groups}
 }
@@ -237,6 +237,6 @@ func (t *Tally) Merge(c Counts, scale float64) {
 	}
 	for _, g := range c.Groups {
 		g.Size = ScaleSize(g.Size, scale)
-		t.addGroup(g)
+		t.addKeyGroup(g)
 	}
 }

@@ -12,9 +12,9 @@ var switches = map[string]*bool{
 }
 
 // Enable turns the named switches on until restore is called. No node or LSM tree may be open during either call.
-func Enable(names ...string) (restore func()) {
+func Enable(testSwitches ...string) (restore func()) {
 	set := func(on bool) {
-		for _, name := range names {
+		for _, name := range testSwitches {
 			*switches[name] = on
 		}
 	}

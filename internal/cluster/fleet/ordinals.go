@@ -95,9 +95,9 @@ func ShouldDelayHandover(e, next *topology.Epoch, members []Member) bool {
 	for i, m := range e.Members {
 		after, _ := next.Member(m.ID)
 		switch {
-		case isHandingOver(e, i) && !members[i].Patient:
+		case isOwnerWaitingToStop(e, i) && !members[i].Patient:
 			return false
-		case isHandingOver(e, i) && after.Weight == 0:
+		case isOwnerWaitingToStop(e, i) && after.Weight == 0:
 			relieved = append(relieved, i)
 		case m.Weight == 0 && after.Weight > 0:
 			successors = append(successors, i)

@@ -22,7 +22,7 @@ func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 	}
 	stops := map[uint64]time.Time{}
 	for i, m := range e.Members {
-		if !isHandingOver(e, i) {
+		if !isOwnerWaitingToStop(e, i) {
 			continue
 		}
 		since, known := q.stops[m.UID]
@@ -47,7 +47,7 @@ func (q *HandoverQueue) ShouldRestartMove(now time.Time, e *topology.Epoch, grac
 	}
 	queued := false
 	for i := range e.Members {
-		awaitsNextMove := isHandingOver(e, i) && e.Standing(i).Goal.Weight == 0 && e.Move.To.Nodes()[i].Weight > 0
+		awaitsNextMove := isOwnerWaitingToStop(e, i) && e.Standing(i).Goal.Weight == 0 && e.Move.To.Nodes()[i].Weight > 0
 		queued = queued || awaitsNextMove
 	}
 	moved := now.Sub(q.began)

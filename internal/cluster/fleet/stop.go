@@ -59,16 +59,16 @@ func EpochPermittingStop(e *topology.Epoch, self int) (*topology.Epoch, error) {
 // or "" if there is none. The include function selects the members to consider.
 func FindOwnerWaitingToStop(e *topology.Epoch, include func(i int) bool) (nodeID string) {
 	for i, m := range e.Members {
-		if isHandingOver(e, i) && include(i) {
+		if isOwnerWaitingToStop(e, i) && include(i) {
 			return m.ID
 		}
 	}
 	return ""
 }
 
-// isHandingOver reports whether the member is shutting down but must wait, because it owns data and has no permission
+// isOwnerWaitingToStop reports whether the member is shutting down but must wait, because it owns data and has no permission
 // to stop yet. This happens only in clusters that choose their owners automatically.
-func isHandingOver(e *topology.Epoch, member int) bool {
+func isOwnerWaitingToStop(e *topology.Epoch, member int) bool {
 	s := e.Standing(member)
 	return e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[member].Weight > 0
 }

@@ -273,7 +273,7 @@ func TestSimLowWritesYieldSideBySide(t *testing.T) {
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
 		s := probe.Store(db(c, 0))
-		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: s.Clock.StampForMessage(), Lease: time.Hour,
+		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: s.Clock.CurrentNonzeroTimestamp(), Lease: time.Hour,
 			Decided: func(replica.Status, uint64) {}})
 		began := c.Now()
 		together(30, func(i int) { put(t, db(c, 0), "key", fmt.Sprint(i), kvstore.Replaces(kvstore.Version{}), kvstore.One) })

@@ -108,7 +108,7 @@ func TestSimGetManySurvivesHungDiskWhileRetryingSlowOwner(t *testing.T) {
 	}}
 	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		c.Settle()
-		sim.FillIdenticalTables(c, 1000)
+		sim.FillAllNodesWithSameKeys(c, 1000)
 		db := c.Node(0).DB()
 		for _, n := range probe.Cluster(db).View().Nodes {
 			latency := time.Millisecond

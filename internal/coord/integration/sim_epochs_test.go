@@ -55,7 +55,7 @@ func TestSimEpochEndsLeases(t *testing.T) {
 		c.Settle()
 		s, token := probe.Store(db(c, 1)), ring.Token("key")
 		held := func() bool { return s.Ballots.LeaseEndSignal(token, []byte("key"), time.Now) != nil }
-		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: token, Ballot: s.Clock.StampForMessage(), Lease: time.Hour,
+		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: token, Ballot: s.Clock.CurrentNonzeroTimestamp(), Lease: time.Hour,
 			Decided: func(replica.Status, uint64) {}})
 		require.True(t, held())
 		require.NoError(t, db(c, 0).Shutdown(ctx))

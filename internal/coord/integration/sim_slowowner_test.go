@@ -35,7 +35,7 @@ func TestSimHungDisk(t *testing.T) {
 			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, nodes)
 				c.Settle()
-				sim.FillIdenticalTables(c, 1000)
+				sim.FillAllNodesWithSameKeys(c, 1000)
 				delay.Store(int64(time.Minute))
 				defer delay.Store(0)
 				ctx, cancel := context.WithTimeout(ctx, time.Second)
@@ -102,7 +102,7 @@ func TestSimSlowOwner(t *testing.T) {
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
-			sim.FillIdenticalTables(c, keys)
+			sim.FillAllNodesWithSameKeys(c, keys)
 			draw := rand.New(rand.NewPCG(1, 1))
 			// load makes calls for d and gives their quantile 0.99.
 			load := func(d time.Duration) time.Duration {
@@ -191,7 +191,7 @@ func TestSimScanHungOwner(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.FillIdenticalTables(c, keys)
+		sim.FillAllNodesWithSameKeys(c, keys)
 		scan := func() (spares uint64, took time.Duration) {
 			before, start, n := c.Node(0).DB().Metrics(), c.Now(), 0
 			for _, err := range c.Node(0).Scan(ctx) {

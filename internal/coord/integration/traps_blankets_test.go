@@ -253,7 +253,7 @@ func TestSimLocalReadsOverlookBlankets(t *testing.T) {
 	sim.RunWhenReady(t, &kvtest.Options{Nodes: 6, Configure: centres}, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		s := probe.Store(db(c, 1))
-		require.NoError(t, s.Ballots.MakePromiseDurable(ctx, s.Clock.StampForMessage(), time.Now().Add(time.Second)))
+		require.NoError(t, s.Ballots.MakePromiseDurable(ctx, s.Clock.CurrentNonzeroTimestamp(), time.Now().Add(time.Second)))
 		put(t, db(c, 0), "strong", "value", kvstore.IfAbsent, kvstore.All)
 		put(t, db(c, 0), "plain", "value", kvstore.All)
 		c.Partition([]int{0, 1})

@@ -84,7 +84,7 @@ func TestSimTraps(t *testing.T) {
 // promise has nodes promise a ballot to a proposer that then stands still.
 func promise(t *testing.T, c *kvtest.Cluster, key string, nodes ...int) (ballot uint64) {
 	for _, i := range nodes {
-		ballot = max(ballot, paxos.BallotAbove(probe.Store(db(c, i)).Clock.StampForMessage(), 0))
+		ballot = max(ballot, paxos.BallotAbove(probe.Store(db(c, i)).Clock.CurrentNonzeroTimestamp(), 0))
 	}
 	for _, i := range nodes {
 		s := probe.Store(db(c, i))

@@ -38,7 +38,7 @@ func (o *Owner) scanPageForWatchInto(arena *Arena, q *replica.ScanRequest, deadl
 	mayBeContested := func(r replica.KeyRecord) bool {
 		c.Record = r.Record
 		c.ReadUncertainty = o.store.Ballots.AssessReadUncertainty(sweepCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
-		c.MayHaveExpired = o.store.Watermark.MayHaveForgottenExpiry(&c.Record)
+		c.MayHaveExpired = o.store.Watermark.MayBeRevivedByRestart(&c.Record)
 		// Also distrust the record if the acceptor discarded Paxos promises during the scan. One of them may have
 		// been the only sign of a concurrent write to this key.
 		return c.MayBeChangedByPaxos() || c.PromiseDropped

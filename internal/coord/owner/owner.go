@@ -35,7 +35,7 @@ type Owner struct {
 	// and makes other writes wait.
 	leaseAwaited run.Signal
 	replyBudget  *room.Budget
-	released     releasedPrepares
+	released     withdrawnPaxosPrepares
 }
 
 // New creates an Owner and registers its request handlers with cl. Write acknowledgements are buffered in replies.
@@ -50,7 +50,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, replies *tra
 	cl.Handle(replica.OpWriteMany, o.serveWriteMany)
 	cl.Handle(replica.OpRead, o.serveRead)
 	cl.Handle(paxos.OpPrepare, o.servePrepare)
-	cl.Handle(paxos.OpRelease, o.serveReleasePrepare)
+	cl.Handle(paxos.OpRelease, o.serveWithdrawPaxosPrepare)
 	cl.Handle(OpReadManyDots, func(r cluster.Request) { r.ServeOnReadWorker(o.serveReadMany) })
 	cl.Handle(replica.OpReadMany, func(r cluster.Request) { r.ServeOnReadWorker(o.serveReadMany) })
 	cl.Handle(OpConfirmExpiry, func(r cluster.Request) { r.ServeOnReadWorker(o.serveConfirmExpiry) })

@@ -58,14 +58,14 @@ func (o *Owner) repeatWhileNeeded(signal run.Signal, interval time.Duration, isN
 
 func (o *Owner) servePrepare(r cluster.Request) {
 	q, p, err := paxos.DecodePrepare(r.Body)
-	if r.AdmitKey(err, &q) == nil || !o.admitRead(r) {
+	if r.AdmitIfKeyOwned(err, &q) == nil || !o.admitRead(r) {
 		return
 	}
 	o.Counts.Reads.Add(1)
 	remote := o.newPendingPrepare(q.Epoch, p, r.Deadline)
 	remote.request = r
 	remote.request.Body = nil
-	remote.validateAndSubmit()
+	remote.validateAndSubmitToAcceptor()
 }
 
 // replyToPrepare sends the result of a prepare to a remote proposer: the local record c if status is OK, and
@@ -128,14 +128,14 @@ func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, high
 func (o *Owner) ServeLocalPrepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer PrepareCallback) {
 	p := o.newPendingPrepare(epoch, prepare, deadline)
 	p.local = answer
-	p.validateAndSubmit()
+	p.validateAndSubmitToAcceptor()
 }
 
-// validateAndSubmit validates the prepare and submits it to the Paxos acceptor.
+// validateAndSubmitToAcceptor validates the prepare and submits it to the Paxos acceptor.
 //
 // Promises are kept only in memory. The disk holds just an upper bound on the promised ballots, and a restarted
 // node refuses all ballots below that bound. If this ballot exceeds the bound, the bound is raised first.
-func (p *pendingPrepare) validateAndSubmit() {
+func (p *pendingPrepare) validateAndSubmitToAcceptor() {
 	o := p.owner
 	ballots := &p.owner.store.Ballots
 	status, higherBallot := ballots.AdmitPrepare(p.epoch, p.Token, p.Ballot)
@@ -259,10 +259,10 @@ func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, m
 	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(maxWait)), leaseEnded)
 }
 
-// checkOldProposalIsCurrent checks a Paxos proposal that arrived so late that tombstone GC may have passed its
+// checkMayAckLateProposal checks a Paxos proposal that arrived so late that tombstone GC may have passed its
 // timestamp. It returns nil if this node may acknowledge the proposal. It returns errs.Superseded if the node holds
 // a different record, or if another ballot may still undo the proposal.
-func (o *Owner) checkOldProposalIsCurrent(sent replica.KeyRecord) error {
+func (o *Owner) checkMayAckLateProposal(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {
 		return errs.Superseded

@@ -42,7 +42,7 @@ func (o *Owner) admitRead(r cluster.Request) (mayServeNow bool) {
 // passes the request to a worker.
 func (o *Owner) serveRead(r cluster.Request) {
 	q, err := replica.DecodeRead(r.Body)
-	if r.AdmitKey(err, &q) == nil || !o.admitRead(r) {
+	if r.AdmitIfKeyOwned(err, &q) == nil || !o.admitRead(r) {
 		return
 	}
 	o.Counts.Reads.Add(1)
@@ -60,7 +60,7 @@ func (o *Owner) serveRead(r cluster.Request) {
 func (o *Owner) serveReadFromDisk(r cluster.Request) {
 	run.GrowStack()
 	q, _ := replica.DecodeRead(r.Body) // serveRead has validated the body.
-	if o.cluster.CountIfExpired(r.Deadline) {
+	if o.cluster.CountRequestIfExpired(r.Deadline) {
 		r.ReplyWithStatus(replica.Overloaded)
 		return
 	}
@@ -116,15 +116,15 @@ func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.
 	p.Open = c.NeedsConfirmationForRead(q)
 	large := len(c.Value) > digestThresholdBytes || (worst.Digests && len(c.Value) > 0)
 	if q.Digest && large {
-		p.Record = digestForRequester(r, c.Record)
+		p.Record = digestInSupportedFormat(r, c.Record)
 		o.Counts.Digests.Add(1)
 	}
 	return p
 }
 
-// digestForRequester returns a digest of rec. It hashes only the version metadata, which is cheaper, unless the
+// digestInSupportedFormat returns a digest of rec. It hashes only the version metadata, which is cheaper, unless the
 // sender of r does not support such digests.
-func digestForRequester(r cluster.Request, rec replica.Record) replica.Record {
+func digestInSupportedFormat(r cluster.Request, rec replica.Record) replica.Record {
 	if r.TakesSkeletons {
 		return rec.AsSkeletonDigest()
 	}

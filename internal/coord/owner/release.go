@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// releasedPrepares remembers the Paxos prepare requests that proposers have most recently released (withdrawn). It
+// withdrawnPaxosPrepares remembers the Paxos prepare requests that proposers have most recently released (withdrawn). It
 // is needed because a release can overtake its prepare:
 //
 //  1. Owner B delays a prepare from proposer A until B learns A's epoch or has synced its upper bound on ballots.
@@ -18,25 +18,27 @@ import (
 //
 // TestSimReleaseBeforePrepare reproduces this. Forgetting a release only delays later ballots, so a newer release
 // may safely overwrite a slot.
-type releasedPrepares [256]atomic.Uint64
+type withdrawnPaxosPrepares [256]atomic.Uint64
 
-func (r *releasedPrepares) slot(p *paxos.Prepare) *atomic.Uint64 { return &r[p.ID%uint64(len(r))] }
+func (r *withdrawnPaxosPrepares) slot(p *paxos.Prepare) *atomic.Uint64 {
+	return &r[p.ID%uint64(len(r))]
+}
 
-func (r *releasedPrepares) add(p *paxos.Prepare) { r.slot(p).Store(p.ID ^ p.Ballot) }
+func (r *withdrawnPaxosPrepares) add(p *paxos.Prepare) { r.slot(p).Store(p.ID ^ p.Ballot) }
 
-func (r *releasedPrepares) has(p *paxos.Prepare) bool { return r.slot(p).Load() == p.ID^p.Ballot }
+func (r *withdrawnPaxosPrepares) has(p *paxos.Prepare) bool { return r.slot(p).Load() == p.ID^p.Ballot }
 
-// ReleasePrepare withdraws a Paxos prepare whose proposer will never send an accept for that ballot. It works even
+// WithdrawPaxosPrepare withdraws a Paxos prepare whose proposer will never send an accept for that ballot. It works even
 // if the prepare has not arrived yet.
-func (o *Owner) ReleasePrepare(p *paxos.Prepare) {
+func (o *Owner) WithdrawPaxosPrepare(p *paxos.Prepare) {
 	o.released.add(p)
 	o.store.Ballots.WithdrawPrepare(run.Now(), p)
 }
 
-func (o *Owner) serveReleasePrepare(r cluster.Request) {
+func (o *Owner) serveWithdrawPaxosPrepare(r cluster.Request) {
 	q, p, err := paxos.DecodePrepare(r.Body)
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil {
-		o.ReleasePrepare(&p)
+		o.WithdrawPaxosPrepare(&p)
 		r.ReplyWithStatus(replica.OK)
 	}
 }

@@ -12,12 +12,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// verifyOldWriteWithOwners handles a write whose timestamp is so old that tombstone GC may already have passed it. The value
+// reconcileWriteOlderThanGC handles a write whose timestamp is so old that tombstone GC may already have passed it. The value
 // may since have been deleted and its tombstone purged, so storing it unchecked could resurrect it.
 //
-// verifyOldWriteWithOwners therefore consults the other owners' current records. It succeeds if the local record then
+// reconcileWriteOlderThanGC therefore consults the other owners' current records. It succeeds if the local record then
 // reflects every write in the incoming record.
-func (o *Owner) verifyOldWriteWithOwners(w *store.WriteBatch, deadline time.Time) error {
+func (o *Owner) reconcileWriteOlderThanGC(w *store.WriteBatch, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
 	v := o.cluster.View()
 	late := w.Records[0]

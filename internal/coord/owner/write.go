@@ -35,7 +35,7 @@ func (o *Owner) writeUnlessAlreadyStored(w *store.WriteBatch, deadline time.Time
 	w.CloneRecords()
 	w.Began = time.Time{} // Keep the time spent waiting for a worker out of the WAL latency metric.
 	started := o.store.TryReadAsync(func() {
-		confirmed := o.store.AckReadRepairFromDisk(w)
+		confirmed := o.store.AckReadRepairIfAlreadyStored(w)
 		if !confirmed {
 			o.write(w, deadline)
 		}
@@ -73,15 +73,15 @@ func (o *Owner) writeSlowPath(w *store.WriteBatch, verdict store.WriteResult, de
 			o.awaitLeaseEnd(o.life.Context(), w.LeaseEnded, maxLeaseWait, deadline)
 			o.Waits.RecordIfLong(string(w.Records[0].Key), activity.Lease, began)
 		}
-		if o.store.AwaitEpochChange(o.life.Context(), deadline) != nil || o.cluster.CountIfExpired(deadline) {
+		if o.store.AwaitEpochChange(o.life.Context(), deadline) != nil || o.cluster.CountRequestIfExpired(deadline) {
 			w.FinishWithStatus(replica.NotReady)
 			return
 		}
 	}
 	if verdict == store.Reread {
-		err := o.verifyOldWriteWithOwners(w, deadline)
+		err := o.reconcileWriteOlderThanGC(w, deadline)
 		if err == nil && w.Source == replica.Fresh && w.Records[0].Dot.Strong() {
-			err = o.checkOldProposalIsCurrent(w.Records[0])
+			err = o.checkMayAckLateProposal(w.Records[0])
 		}
 		w.FinishWithStatus(errs.ToStatus(err))
 	}
@@ -102,7 +102,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	if r.Op == replica.OpCausal && (!q.Record.Causal || q.Repair) {
 		err = replica.ErrMalformed
 	}
-	if r.AdmitKey(err, &q) == nil {
+	if r.AdmitIfKeyOwned(err, &q) == nil {
 		return
 	}
 	if o.store.Clock.ObserveRecord(&q.Record) != nil {

@@ -74,8 +74,8 @@ func (s *Session) HighestSeenDot(key string) vclock.Dot {
 	return top
 }
 
-// HasSeen reports whether ctx carries a session that has seen any write of the key.
-func HasSeen(ctx context.Context, key string) bool {
+// HasSeenWriteOfKey reports whether ctx carries a session that has seen any write of the key.
+func HasSeenWriteOfKey(ctx context.Context, key string) bool {
 	s := FromContext(ctx)
 	return s != nil && !s.HighestSeenDot(key).IsZero()
 }

@@ -52,8 +52,8 @@ func ReplaceSeenSiblings(
 //     Without the CRDT, readers would see that sibling again.
 //   - The tombstone of an emptied set or map, which records the removed items.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
-	merged := findProposedCRDT(set)
-	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !IsExpired(s, now) })
+	merged := findPaxosMergedCRDT(set)
+	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.hasMergedSibling(s) && !IsExpired(s, now) })
 	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool {
 		stays := (hidesSome && s.Dot == merged.dot) || IsTombstoneOfEmptiedCollection(s)
 		return IsExpired(s, now) && !stays
@@ -86,10 +86,10 @@ func LiveValues(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 
 // collectLiveValues implements LiveValues, using the memory of the empty slice alive.
 func collectLiveValues(alive []vclock.Sibling, set vclock.Set, now time.Time) []vclock.Sibling {
-	set = paxos.WithoutWriteMissedByBallot(set)
-	merged := findProposedCRDT(set)
+	set = paxos.WithoutLatePlainWrite(set)
+	merged := findPaxosMergedCRDT(set)
 	for _, s := range set.Siblings {
-		if !s.Tombstone && !IsExpired(s, now) && !merged.includes(s) {
+		if !s.Tombstone && !IsExpired(s, now) && !merged.hasMergedSibling(s) {
 			alive = append(alive, paxos.ToClientSibling(s))
 		}
 	}
@@ -108,28 +108,28 @@ func collectLiveValues(alive []vclock.Sibling, set vclock.Set, now time.Time) []
 	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
 }
 
-// HasMergedSiblings reports whether set still stores siblings that a Paxos write has already merged into its
+// HasSiblingsMergedByPaxos reports whether set still stores siblings that a Paxos write has already merged into its
 // counter, set or map.
-func HasMergedSiblings(set vclock.Set) bool {
-	set = paxos.WithoutWriteMissedByBallot(set)
-	return slices.ContainsFunc(set.Siblings, findProposedCRDT(set).includes)
+func HasSiblingsMergedByPaxos(set vclock.Set) bool {
+	set = paxos.WithoutLatePlainWrite(set)
+	return slices.ContainsFunc(set.Siblings, findPaxosMergedCRDT(set).hasMergedSibling)
 }
 
-// A proposedCRDT describes a counter, set or map into which a Paxos write has merged a key's siblings. The zero
+// A paxosMergedCRDT describes a counter, set or map into which a Paxos write has merged a key's siblings. The zero
 // value means that there is none.
 //
 // The original siblings stay stored until the write commits (rule: replace-when-chosen). Reads must skip them, or
 // their old TTLs would affect when the key expires.
-type proposedCRDT struct {
+type paxosMergedCRDT struct {
 	dot     vclock.Dot
 	context vclock.History
 	// isNoOp is set if the value was written outside Paxos, and Paxos only proposed it again unchanged.
 	isNoOp bool
 }
 
-func findProposedCRDT(set vclock.Set) proposedCRDT {
+func findPaxosMergedCRDT(set vclock.Set) paxosMergedCRDT {
 	if len(set.Siblings) < 2 {
-		return proposedCRDT{}
+		return paxosMergedCRDT{}
 	}
 	// Find the sibling that Paxos wrote. Prefer a new value, which may be the merge of the other siblings, to an
 	// existing value that a no-op proposal has only copied.
@@ -138,17 +138,17 @@ func findProposedCRDT(set vclock.Set) proposedCRDT {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 	}
 	if strong < 0 {
-		return proposedCRDT{}
+		return paxosMergedCRDT{}
 	}
 	shown := paxos.ToClientSibling(set.Siblings[strong])
 	// If the value is not a CRDT, decoding fails and leaves state empty. No sibling then counts as merged into it.
 	state, _ := crdt.Decode(shown.Value)
-	return proposedCRDT{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
+	return paxosMergedCRDT{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
 }
 
-// includes reports whether the sibling s has been merged into m. It identifies s by its original write ID, because
+// hasMergedSibling reports whether the sibling s has been merged into m. It identifies s by its original write ID, because
 // Paxos may have stored it again under a new one.
-func (m proposedCRDT) includes(s vclock.Sibling) bool {
+func (m paxosMergedCRDT) hasMergedSibling(s vclock.Sibling) bool {
 	if !s.Dot.Strong() {
 		return m.context.Contains(s.Dot)
 	}
@@ -226,10 +226,10 @@ func MergeCRDTs(values []vclock.Sibling) (all crdt.State, err error) {
 
 // AllExpired reports whether set has no live value and at least one expired value.
 func AllExpired(set vclock.Set, now time.Time) (expired bool) {
-	set = paxos.WithoutWriteMissedByBallot(set)
-	merged := findProposedCRDT(set)
+	set = paxos.WithoutLatePlainWrite(set)
+	merged := findPaxosMergedCRDT(set)
 	for _, s := range set.Siblings {
-		if merged.includes(s) {
+		if merged.hasMergedSibling(s) {
 			continue
 		}
 		s = paxos.ToClientSibling(s)

@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// UsageSources holds the sources from which resource usage is measured.
-type UsageSources struct {
+// ResourceMeter holds the sources from which resource usage is measured.
+type ResourceMeter struct {
 	// FS is the file system that contains Dir and ColdDir. ColdDir may be "".
 	FS           vfs.FS
 	Dir, ColdDir string
@@ -50,7 +50,7 @@ const (
 )
 
 // measureResources measures every resource that has a known limit.
-func (g UsageSources) measureResources() (all []ResourceUsage) {
+func (g ResourceMeter) measureResources() (all []ResourceUsage) {
 	add := func(resource string, used, capacity int64, advice string) {
 		if capacity > 0 {
 			all = append(all, ResourceUsage{Resource: resource, Used: used, Most: capacity, Advice: advice})
@@ -85,7 +85,7 @@ func (g UsageSources) measureResources() (all []ResourceUsage) {
 
 // verifyColdDirMounted returns an error if the engine has cold tables but ColdDir is missing or empty. An empty directory
 // suggests an unmounted volume.
-func (g UsageSources) verifyColdDirMounted() error {
+func (g ResourceMeter) verifyColdDirMounted() error {
 	if g.ColdDir == "" || g.Engine().ColdTables == 0 {
 		return nil
 	}
@@ -108,7 +108,7 @@ func spaceNeededForFlush(memoryBudget int64) (diskBytes int64) { return min(memo
 
 // volumeCapacity returns the space available for tables in dir, which is their current size plus the free space. It
 // returns 0 if the free space is unknown.
-func (g UsageSources) volumeCapacity(dir string, tableBytes int64) (capacityBytes int64) {
+func (g ResourceMeter) volumeCapacity(dir string, tableBytes int64) (capacityBytes int64) {
 	free, err := g.FS.Free(dir)
 	if err != nil || free > math.MaxInt64/2 {
 		return 0

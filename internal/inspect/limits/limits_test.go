@@ -30,7 +30,7 @@ func TestProcess(t *testing.T) {
 	}
 	read := func(system vfs.FS) map[string]ResourceUsage {
 		all := map[string]ResourceUsage{}
-		for _, r := range (UsageSources{FS: vfs.OS, Dir: t.TempDir(), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
+		for _, r := range (ResourceMeter{FS: vfs.OS, Dir: t.TempDir(), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
 			System: system, MaxFiles: vfs.MaxFiles}).measureResources() {
 			all[r.Resource] = r
 		}
@@ -54,7 +54,7 @@ func TestProcess(t *testing.T) {
 // A page is also read while another caller loads the index. That says nothing about memory.
 func TestIndexes(t *testing.T) {
 	read := func(m lsm.Metrics) ResourceUsage {
-		all := UsageSources{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return m },
+		all := ResourceMeter{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return m },
 			Watched: func() int64 { return 0 }}.measureResources()
 		return all[slices.IndexFunc(all, func(r ResourceUsage) bool { return r.Resource == "indexes" })]
 	}
@@ -72,7 +72,7 @@ func TestBudgetBeyondTheMachine(t *testing.T) {
 		var log strings.Builder
 		life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		var m Monitor
-		m.Start(life, UsageSources{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} },
+		m.Start(life, ResourceMeter{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} },
 			Watched: func() int64 { return 0 },
 			System:  vfs.OS, MaxFiles: vfs.MaxFiles, MemoryBytes: budget})
 		life.Stop()
@@ -83,7 +83,7 @@ func TestBudgetBeyondTheMachine(t *testing.T) {
 
 func TestAColdVolumeThatIsGone(t *testing.T) {
 	var engine lsm.Metrics
-	g := UsageSources{FS: vfs.NewMem(1), ColdDir: "/cold", Engine: func() lsm.Metrics { return engine }}
+	g := ResourceMeter{FS: vfs.NewMem(1), ColdDir: "/cold", Engine: func() lsm.Metrics { return engine }}
 	require.NoError(t, g.verifyColdDirMounted(), "nothing is there yet")
 	engine.ColdTables = 1
 	require.ErrorContains(t, g.verifyColdDirMounted(), "mount its volume")

@@ -41,7 +41,7 @@ type Monitor struct {
 }
 
 // Start measures the resources in g periodically in the background, until the node closes.
-func (m *Monitor) Start(life *run.Lifecycle, g UsageSources) {
+func (m *Monitor) Start(life *run.Lifecycle, g ResourceMeter) {
 	if g.System != nil {
 		m.warnIfBudgetExceedsMemory(life, g.MemoryBytes, g.System.Memory())
 	}

@@ -21,7 +21,7 @@ type hintDelivery struct {
 	owner uint64
 	// hints identifies the stored hints that the message carries, by key and version. A hint whose version has
 	// changed by the time of the reply must not be deleted.
-	hints []store.OutboxEntry
+	hints []store.HintEntry
 	// sloppy is set if the message carries sloppy-quorum hints. They are never mixed with ordinary hints.
 	sloppy bool
 	// marks maps each dirty mark in the message to its version at the time of sending. If the version has grown
@@ -41,10 +41,10 @@ type hintDelivery struct {
 
 // A hintCursor iterates once over the hints for one owner.
 type hintCursor struct {
-	next func() (store.OutboxEntry, error, bool)
+	next func() (store.HintEntry, error, bool)
 	stop func()
 	// ahead, if present, is a hint that has been read but not yet sent.
-	ahead store.OutboxEntry
+	ahead store.HintEntry
 }
 
 // deliverDueHints sends the next messages to each owner whose delivery is due.
@@ -139,7 +139,7 @@ func (h *Hints) sendToOwner(owner uint64, maxBytes int) (succeeded bool) {
 	err := h.cluster.SendBulk(to, op, msg, began.Add(d.step.ScaleTimeout(h.life.MaxRequest)), func(a cluster.Answer) {
 		d.answer = a
 		d.answer.Took = run.Since(sent)
-		h.addPendingWork(true, func(in *pendingWork) { in.answers = append(in.answers, d) })
+		h.enqueueForHintGoroutine(true, func(in *pendingWork) { in.answers = append(in.answers, d) })
 	})
 	if err != nil {
 		return false
@@ -157,11 +157,11 @@ func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, maxBytes int) (succ
 	c, resumed := h.cursors[d.owner]
 	if !resumed {
 		c = &hintCursor{}
-		c.next, c.stop = iter.Pull2(h.store.ScanOutbox)
+		c.next, c.stop = iter.Pull2(h.store.ScanHintEntries)
 		h.cursors[d.owner] = c
 		h.inFlightTo(d.owner).failedRelayTargets = nil
 	}
-	for size := 0; len(q.Records) < replica.BatchRecords; c.ahead = (store.OutboxEntry{}) {
+	for size := 0; len(q.Records) < replica.BatchRecords; c.ahead = (store.HintEntry{}) {
 		hint, err := c.peek(d.owner)
 		if err != nil {
 			return false
@@ -178,7 +178,7 @@ func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, maxBytes int) (succ
 		q.Counted = hint.Counted
 		d.sloppy = hint.Counted
 		q.Records = append(q.Records, hint.KeyRecord)
-		d.hints = append(d.hints, store.OutboxEntry{Key: c.ahead.Key, Version: c.ahead.Version})
+		d.hints = append(d.hints, store.HintEntry{Key: c.ahead.Key, Version: c.ahead.Version})
 	}
 	switch {
 	case len(q.Records) > 0 || h.inFlightTo(d.owner).messages > 0:
@@ -252,8 +252,8 @@ func (h *Hints) applyDeliveryReply(d *hintDelivery) {
 		reply.Statuses = make([]replica.Status, d.hintCount())
 	}
 	began := run.Now()
-	deletes, size, retry := h.deletesForSettledHints(d, reply.Statuses)
-	shared, counts := h.deletesForSettledRelayedHints(d, reply.Statuses[len(d.hints):])
+	deletes, size, retry := h.hintsToDelete(d, reply.Statuses)
+	shared, counts := h.relayedHintsToDelete(d, reply.Statuses[len(d.hints):])
 	counts = append(counts, backlogDelta{d.owner, len(deletes), size})
 	deletes = append(deletes, shared...)
 	maps.DeleteFunc(d.marks, func(m replica.Mark, sent uint64) bool { return h.marks[m] != sent })
@@ -261,7 +261,7 @@ func (h *Hints) applyDeliveryReply(d *hintDelivery) {
 		deletes = append(deletes, h.dirtyMarkEntry(m, false))
 	}
 	d.worked += run.Since(began)
-	if err := h.store.WriteOutbox(deletes); err != nil {
+	if err := h.store.WriteHintEntries(deletes); err != nil {
 		h.backOffAfterFailedDelivery(d.owner) // The hints stay, and are delivered again.
 		return
 	}
@@ -283,9 +283,9 @@ func (h *Hints) applyDeliveryReply(d *hintDelivery) {
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }
 
-// deletesForSettledHints finds the hints in d that the owner has stored or permanently rejected. It returns the
+// hintsToDelete finds the hints in d that the owner has stored or permanently rejected. It returns the
 // outbox entries that delete them, and their total size. retry is true if any other hint must be sent again.
-func (h *Hints) deletesForSettledHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, size int64, retry bool) {
+func (h *Hints) hintsToDelete(d *hintDelivery, statuses []replica.Status) (deletes []store.HintEntry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
 			h.yielder.Yield()
@@ -303,7 +303,7 @@ func (h *Hints) deletesForSettledHints(d *hintDelivery, statuses []replica.Statu
 			retry = true
 			continue
 		}
-		e, _ := h.store.ReadOutbox(sent.Key)
+		e, _ := h.store.ReadHintEntry(sent.Key)
 		writtenAgain := e.Version != sent.Version && defences.HintStamps
 		if !e.Present || writtenAgain {
 			continue
@@ -313,7 +313,7 @@ func (h *Hints) deletesForSettledHints(d *hintDelivery, statuses []replica.Statu
 			retry = true
 			continue
 		}
-		deletes = append(deletes, store.OutboxEntry{Key: e.Key, Version: e.Version})
+		deletes = append(deletes, store.HintEntry{Key: e.Key, Version: e.Version})
 		size += e.Size()
 		if d.sloppy {
 			h.minSloppyIsStale = true
@@ -439,13 +439,13 @@ func (h *Hints) planRelaying(d *hintDelivery, to *cluster.Node, q *replica.Batch
 
 // findIdenticalHint looks up the hint stored for the given owner and r's key. It reports whether that hint contains
 // exactly r and is not a sloppy-quorum hint. The returned entry has only its key and version set.
-func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (entry store.OutboxEntry, identical bool) {
+func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (entry store.HintEntry, identical bool) {
 	// Ignore a read error, which makes the hint count as not found.
-	e, _ := h.store.ReadOutbox((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey())
+	e, _ := h.store.ReadHintEntry((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey())
 	hint, err := replica.DecodeHint(e.Key, e.Value)
 	found := e.Present && err == nil
 	identical = found && !hint.Counted && hint.Same(r.Record)
-	return store.OutboxEntry{Key: e.Key, Version: e.Version}, identical
+	return store.HintEntry{Key: e.Key, Version: e.Version}, identical
 }
 
 // hintCount returns the number of hints in d, including those that the recipient relays to other owners.
@@ -457,11 +457,11 @@ func (d *hintDelivery) hintCount() int {
 	return n
 }
 
-// deletesForSettledRelayedHints is like deletesForSettledHints, for the hints that d's recipient forwarded to other
+// relayedHintsToDelete is like hintsToDelete, for the hints that d's recipient forwarded to other
 // owners in its data centre. It returns the deletions, and the amounts to subtract from those owners' backlogs.
-func (h *Hints) deletesForSettledRelayedHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
+func (h *Hints) relayedHintsToDelete(d *hintDelivery, statuses []replica.Status) (deletes []store.HintEntry, counts []backlogDelta) {
 	for _, s := range d.relayed {
-		done, size, retry := h.deletesForSettledHints(s, statuses)
+		done, size, retry := h.hintsToDelete(s, statuses)
 		statuses = statuses[len(s.hints):]
 		deletes = append(deletes, done...)
 		counts = append(counts, backlogDelta{s.owner, len(done), size})

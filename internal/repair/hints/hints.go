@@ -118,7 +118,7 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, maxBytesPer
 	if err != nil {
 		return nil, err
 	}
-	for e, err := range st.ScanOutbox {
+	for e, err := range st.ScanHintEntries {
 		if err != nil {
 			return nil, err
 		}
@@ -139,7 +139,7 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, maxBytesPer
 			h.handoff.Marked(mark.Target, 1)
 		}
 	}
-	h.publishBacklogs()
+	h.updateBacklogSnapshot()
 	cl.Handle(replica.OpHint, h.serveStoreHintRequest)
 	return h, nil
 }
@@ -192,8 +192,8 @@ func (h *Hints) BacklogAge() time.Duration { return h.backlogTimer.Age(run.Now()
 // it stores a hint for the key. mark is true if it has marked the key's whole partition as needing anti-entropy.
 func (h *Hints) HasHintOrDirtyMark(key []byte, owner uint64) (hint, mark bool) {
 	for _, uid := range append(h.store.Place().Predecessors(owner), owner) {
-		a, _ := h.store.ReadOutbox((&replica.Hint{Target: uid, KeyRecord: replica.KeyRecord{Key: key}}).StoreKey())
-		b, _ := h.store.ReadOutbox(h.dirtyMarkFor(uid, key).StoreKey())
+		a, _ := h.store.ReadHintEntry((&replica.Hint{Target: uid, KeyRecord: replica.KeyRecord{Key: key}}).StoreKey())
+		b, _ := h.store.ReadHintEntry(h.dirtyMarkFor(uid, key).StoreKey())
 		hint = hint || a.Present
 		mark = mark || b.Present
 	}
@@ -237,7 +237,7 @@ func (h *Hints) enqueue(w missedWrite) {
 	w.epoch = cmp.Or(w.epoch, h.store.Place().Number)
 	size := w.Size() + int(unsafe.Sizeof(w))
 	full := false
-	h.addPendingWork(w.done != nil, func(in *pendingWork) {
+	h.enqueueForHintGoroutine(w.done != nil, func(in *pendingWork) {
 		full = in.bytes+size > maxInboxBytes
 		if !full {
 			in.writes = append(in.writes, &w)
@@ -259,9 +259,9 @@ func (h *Hints) dirtyMarkFor(owner uint64, key []byte) replica.Mark {
 	return replica.Mark{Target: owner, Partition: uint32(h.store.Place().Partition(key))}
 }
 
-// addPendingWork queues work for the goroutine that stores and delivers hints, and wakes that goroutine. The
+// enqueueForHintGoroutine queues work for the goroutine that stores and delivers hints, and wakes that goroutine. The
 // callback adds the work to the queue, and runs with h.mu held.
-func (h *Hints) addPendingWork(urgent bool, add func(*pendingWork)) {
+func (h *Hints) enqueueForHintGoroutine(urgent bool, add func(*pendingWork)) {
 	h.mu.Lock()
 	add(&h.mu.pendingWork)
 	h.mu.Unlock()
@@ -280,7 +280,7 @@ func (h *Hints) runOnHintGoroutine(deadline time.Time, f func() (uint64, error))
 		err error
 	}
 	done := make(chan callResult, 1)
-	h.addPendingWork(true, func(in *pendingWork) {
+	h.enqueueForHintGoroutine(true, func(in *pendingWork) {
 		in.calls = append(in.calls, func() {
 			n, err := f()
 			done <- callResult{n, errs.FromEngine(err)}
@@ -354,7 +354,7 @@ func (h *Hints) drainQueueAndDeliverHints() {
 		call()
 	}
 	h.deliverDueHints()
-	h.publishBacklogs()
+	h.updateBacklogSnapshot()
 }
 
 // tryForwardToFallbackNode sends a hint to the first live fallback node, a non-owner in the key's preference list.
@@ -400,8 +400,8 @@ func (h *Hints) tryForwardToFallbackNode(w *missedWrite) bool {
 	return false
 }
 
-// publishBacklogs publishes a snapshot of each owner's hint backlog for other goroutines to read.
-func (h *Hints) publishBacklogs() {
+// updateBacklogSnapshot publishes a snapshot of each owner's hint backlog for other goroutines to read.
+func (h *Hints) updateBacklogSnapshot() {
 	all := map[uint64]Backlog{}
 	v := h.cluster.View()
 	for _, uid := range h.handoff.Targets() {

@@ -17,9 +17,9 @@ import (
 // request timeout, only hints that count towards a sloppy quorum are stored.
 const walDelayDivisor = 16
 
-// An outboxBatch collects changes to the stored hints (the outbox), to write them with one sync.
-type outboxBatch struct {
-	entries []store.OutboxEntry
+// An hintWriteBatch collects changes to the stored hints (the outbox), to write them with one sync.
+type hintWriteBatch struct {
+	entries []store.HintEntry
 	// index maps a key to its position in entries.
 	index  map[string]int
 	deltas []backlogDelta // how each hint in the batch changes its owner's backlog
@@ -29,7 +29,7 @@ type outboxBatch struct {
 }
 
 // put adds an entry whose key is not in the batch yet.
-func (g *outboxBatch) put(e store.OutboxEntry) {
+func (g *hintWriteBatch) put(e store.HintEntry) {
 	g.index[string(e.Key)] = len(g.entries)
 	g.entries = append(g.entries, e)
 }
@@ -44,8 +44,8 @@ type backlogDelta struct {
 // saveHints writes hints to disk, along with marks for the partitions that need anti-entropy. Each hint is merged
 // with any existing hint for the same key and owner.
 func (h *Hints) saveHints(writes []*missedWrite, marks map[replica.Mark]bool) {
-	g := outboxBatch{
-		entries: make([]store.OutboxEntry, 0, len(writes)),
+	g := hintWriteBatch{
+		entries: make([]store.HintEntry, 0, len(writes)),
 		index:   make(map[string]int, len(writes)),
 		deltas:  make([]backlogDelta, 0, len(writes)),
 	}
@@ -109,7 +109,7 @@ func (h *Hints) isWALBusy() bool {
 	if !defences.HintYield {
 		return false
 	}
-	return !h.store.Engine().Spare() || h.store.Throttle.WriteDelay() > h.life.MaxRequest/walDelayDivisor
+	return !h.store.Engine().Spare() || h.store.Throttle.RecentWALLatency() > h.life.MaxRequest/walDelayDivisor
 }
 
 // isOwnerDiskFull reports whether an owner has announced that its disk is full. Hints for that owner could not be
@@ -121,18 +121,18 @@ func (h *Hints) isOwnerDiskFull(owner uint64) bool {
 }
 
 // addToBatch adds a hint to g. It returns OK, or the reason why the hint was rejected.
-func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
+func (h *Hints) addToBatch(g *hintWriteBatch, hint *replica.Hint) replica.Status {
 	key := hint.StoreKey()
 	if len(key) > lsm.MaxKeyBytes {
 		return replica.Invalid
 	}
-	var old store.OutboxEntry
+	var old store.HintEntry
 	var err error
 	i, inGroup := g.index[string(key)]
 	if inGroup {
 		old = g.entries[i]
 	} else {
-		old, err = h.store.ReadOutbox(key)
+		old, err = h.store.ReadHintEntry(key)
 		if err != nil {
 			return errs.ToStatus(err)
 		}
@@ -160,7 +160,7 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 			}
 		}
 	}
-	e := store.OutboxEntry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
+	e := store.HintEntry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
 	stamp := sloppyHintTimestamp(hint)
 	grown += e.Size()
 	if !g.redirected {
@@ -185,7 +185,7 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 
 // commitBatch writes a batch of hints to disk. The same write marks the given partitions as needing anti-entropy,
 // unless they are already marked.
-func (h *Hints) commitBatch(g *outboxBatch, marks map[replica.Mark]bool) error {
+func (h *Hints) commitBatch(g *hintWriteBatch, marks map[replica.Mark]bool) error {
 	var added []replica.Mark
 	for _, m := range sortedDirtyMarks(marks) {
 		if h.marks[m] > 0 {
@@ -195,7 +195,7 @@ func (h *Hints) commitBatch(g *outboxBatch, marks map[replica.Mark]bool) error {
 			g.entries = append(g.entries, h.dirtyMarkEntry(m, true))
 		}
 	}
-	if err := h.store.WriteOutbox(g.entries); err != nil {
+	if err := h.store.WriteHintEntries(g.entries); err != nil {
 		h.Counts.Dropped.Add(uint64(len(g.entries)))
 		h.life.Logger.Warn("kvstore: hints could not be stored; anti-entropy will repair the missed writes",
 			"hints", len(g.entries), "err", err)
@@ -220,9 +220,9 @@ func (h *Hints) subtractFromBacklogs(counts []backlogDelta) {
 
 // dirtyMarkEntry returns the outbox entry that sets or clears the mark that an owner needs anti-entropy on a
 // partition.
-func (h *Hints) dirtyMarkEntry(m replica.Mark, present bool) store.OutboxEntry {
+func (h *Hints) dirtyMarkEntry(m replica.Mark, present bool) store.HintEntry {
 	// Ignore a read error, and treat the entry as never written.
-	e, _ := h.store.ReadOutbox(m.StoreKey())
+	e, _ := h.store.ReadHintEntry(m.StoreKey())
 	e.Present = present
 	return e
 }

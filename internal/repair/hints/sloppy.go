@@ -40,7 +40,7 @@ func (h *Hints) MayHoldSloppyHints(deadline time.Time) bool {
 func (h *Hints) oldestSloppyHintTimestamp() (uint64, error) {
 	if h.minSloppyIsStale {
 		lowest := uint64(math.MaxUint64)
-		for e, err := range h.store.ScanOutbox {
+		for e, err := range h.store.ScanHintEntries {
 			if err != nil {
 				return 0, err
 			}
@@ -134,7 +134,7 @@ func (h *Hints) redirectHintsToNewOwners() {
 func (h *Hints) redirectOrDropHints(v *cluster.View, isFormerMember func(uint64) bool) (failed error) {
 	var keys [][]byte
 	var size int64
-	for e, err := range h.store.ScanOutbox {
+	for e, err := range h.store.ScanHintEntries {
 		if err != nil || h.life.Stopped() {
 			return cmp.Or(err, errs.Closed)
 		}
@@ -155,17 +155,17 @@ func (h *Hints) redirectOrDropHints(v *cluster.View, isFormerMember func(uint64)
 // changed owners is atomically replaced by one hint per current owner. If this node is one of those owners, it
 // first applies the record to its own replica.
 func (h *Hints) redirectOrDropHintBatch(v *cluster.View, keys [][]byte) (err error) {
-	g := outboxBatch{index: map[string]int{}, redirected: true}
+	g := hintWriteBatch{index: map[string]int{}, redirected: true}
 	own := store.WriteBatch{Epoch: v.Number, Source: replica.Counted}
 	var copies []replica.Hint
 	for _, key := range keys {
-		e, failed := h.store.ReadOutbox(key)
+		e, failed := h.store.ReadHintEntry(key)
 		hint, bad := replica.DecodeHint(e.Key, e.Value)
 		err = cmp.Or(err, failed)
 		if !e.Present || bad != nil {
 			continue
 		}
-		g.put(store.OutboxEntry{Key: key, Version: e.Version})
+		g.put(store.HintEntry{Key: key, Version: e.Version})
 		h.handoff.Kept(hint.Target, -1, -e.Size())
 		g.deltas = append(g.deltas, backlogDelta{hint.Target, -1, -e.Size()})
 		if !mustRedirectToNewOwners(v.Place, &hint) {
@@ -187,7 +187,7 @@ func (h *Hints) redirectOrDropHintBatch(v *cluster.View, keys [][]byte) (err err
 		err = h.applyLocally(&own)
 	}
 	if err == nil {
-		err = h.store.WriteOutbox(g.entries)
+		err = h.store.WriteHintEntries(g.entries)
 	}
 	h.minSloppyIsStale = true
 	if err != nil {
@@ -209,11 +209,11 @@ func (h *Hints) applyLocally(w *store.WriteBatch) error {
 
 func (h *Hints) dropDirtyMarksOfFormerMembers(isFormerMember func(uint64) bool) error {
 	marks := slices.DeleteFunc(sortedDirtyMarks(h.marks), func(m replica.Mark) bool { return !isFormerMember(m.Target) })
-	var deletes []store.OutboxEntry
+	var deletes []store.HintEntry
 	for _, m := range marks {
 		deletes = append(deletes, h.dirtyMarkEntry(m, false))
 	}
-	if err := h.store.WriteOutbox(deletes); err != nil {
+	if err := h.store.WriteHintEntries(deletes); err != nil {
 		return err
 	}
 	for _, m := range marks {

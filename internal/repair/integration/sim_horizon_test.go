@@ -345,7 +345,7 @@ func TestSimRoutineBytes(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 2)
 		c.Settle()
-		sim.FillIdenticalTables(c, keys)
+		sim.FillAllNodesWithSameKeys(c, keys)
 		time.Sleep(sim.TwoRounds)
 		require.NotZero(c.T, tableReads.Load(), "they are counted")
 		tableReads.Store(0)

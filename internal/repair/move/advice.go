@@ -55,7 +55,7 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 		return cmp.Or(s.withLinkOutageWarning(advice),
 			s.unnamedDataCentreWarning(), s.misspeltDataCentreWarning(), s.undersizedDataCentresWarning())
 	}
-	return cmp.Or(s.withLinkOutageWarning(s.memberRemovalAdvice()), m.policyMismatchWarning(v), s.unnamedDataCentreWarning(),
+	return cmp.Or(s.withLinkOutageWarning(s.memberRemovalAdvice()), m.ownerPolicyMismatchWarning(v), s.unnamedDataCentreWarning(),
 		s.misspeltDataCentreWarning(), s.undersizedDataCentresWarning())
 }
 

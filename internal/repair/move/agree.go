@@ -215,17 +215,17 @@ func (m *Mover) UpgradeClusterFormat(ctx context.Context) error {
 	if err := m.proposeUntilAgreed(ctx, versionWaitTimeout, epochEnablingPaxos); err != nil {
 		return err
 	}
-	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, epochEnablingAutomaticRoles)
+	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, epochEnablingAutoOwnership)
 	if err != nil && !errors.Is(err, topology.ErrOlderMembers) {
 		return err
 	}
 	return m.propagateEpoch(ctx)
 }
 
-// epochEnablingAutomaticRoles returns the epoch that upgrades the cluster to format 4, or nil if it is already
+// epochEnablingAutoOwnership returns the epoch that upgrades the cluster to format 4, or nil if it is already
 // upgraded. That format lets the cluster choose by itself which members store data. Only those members vote from
 // then on, so a majority of them must be up.
-func epochEnablingAutomaticRoles(v *cluster.View) (*topology.Epoch, error) {
+func epochEnablingAutoOwnership(v *cluster.View) (*topology.Epoch, error) {
 	if v.Roles {
 		return nil, nil
 	}
@@ -268,7 +268,7 @@ type formatUpgradeAttempt struct {
 // EnsurePaxosEnabled upgrades the cluster to the format that allows Paxos writes (format 3), if necessary. It runs
 // before a client's operation, so every error that it returns tells the client that the operation was not applied.
 func (m *Mover) EnsurePaxosEnabled(ctx context.Context) error {
-	deadline, err := m.life.Deadline(ctx)
+	deadline, err := m.life.CallDeadline(ctx)
 	if err != nil {
 		return err
 	}

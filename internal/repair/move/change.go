@@ -54,7 +54,7 @@ func (m *Mover) NewMembershipChange(r ChangeRequest) *MembershipChange {
 // Step waits briefly for a new epoch, advances the change, and returns its progress.
 func (c *MembershipChange) Step(ctx context.Context) (p Progress, done bool, err error) {
 	if c.began.IsZero() {
-		err = c.validateAndDeferJoins(ctx)
+		err = c.validateAndHoldBackNewNodes(ctx)
 	} else {
 		_ = c.mover.cluster.AwaitEpoch(ctx, c.mover.cluster.View().Number+1, run.Now().Add(2*pollInterval(run.Since(c.began))))
 	}
@@ -69,9 +69,9 @@ func (c *MembershipChange) Step(ctx context.Context) (p Progress, done bool, err
 	switch {
 	case err != nil && ctx.Err() != nil && c.agreed:
 		return c.progress, false, wording.Errorf("%w; the change goes on until it ends "+
-			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitReasonSuffix())
+			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitReasonForErrorMessage())
 	case err != nil && ctx.Err() != nil:
-		return c.progress, false, fmt.Errorf("%w%s", err, c.waitReasonSuffix())
+		return c.progress, false, fmt.Errorf("%w%s", err, c.waitReasonForErrorMessage())
 	case err != nil:
 		return c.progress, false, err
 	case done:
@@ -111,7 +111,7 @@ func (c *MembershipChange) declareStuckLeaversLost(ctx context.Context, s *pollR
 	return nil
 }
 
-func (c *MembershipChange) waitReasonSuffix() string {
+func (c *MembershipChange) waitReasonForErrorMessage() string {
 	if c.progress.Waiting == "" {
 		return ""
 	}
@@ -146,7 +146,7 @@ func (c *MembershipChange) Close() {
 	c.deferredJoins = nil
 }
 
-func (c *MembershipChange) validateAndDeferJoins(ctx context.Context) error {
+func (c *MembershipChange) validateAndHoldBackNewNodes(ctx context.Context) error {
 	c.began = run.Now()
 	c.lastCaughtUpAt = run.Now()
 	v, err := c.mover.clusterViewIfMember()

@@ -70,7 +70,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 	if !hasTurn || !m.cluster.IsDataDirConfirmedCurrent() || m.cluster.IsClockWrong() {
 		return nil
 	}
-	if v.Settled() && !m.rolesMayChange(v) {
+	if v.Settled() && !m.ownersMayNeedToChange(v) {
 		return nil
 	}
 	s := m.pollMembers(m.life.Context(), v)
@@ -100,7 +100,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 	// passed here, which lies one request timeout in the past. That is late enough to keep old writes from
 	// resurrecting purged keys, and early enough to admit all writes still in flight.
 	next, _ := v.Advance(s.reports, m.store.Clock.TimestampAtNowPlus(-m.life.MaxRequest))
-	if next != nil && s.shouldDelayHandover(next) {
+	if next != nil && s.shouldDelayDataHandover(next) {
 		next = nil
 	}
 	switch {

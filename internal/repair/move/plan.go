@@ -69,10 +69,10 @@ const (
 // emptyPageBytes is the encoded size of a streamed page without records.
 var emptyPageBytes = len(new(replica.Pulled).AppendHead(nil, 0))
 
-// EstimateReplicaComparisons estimates the extra work when a rebalancing reduces a partition's number of replicas.
+// EstimateReplicaReductionCost estimates the extra work when a rebalancing reduces a partition's number of replicas.
 // Each remaining replica must then ask the others for writes that it has missed. The results are the number of such
 // replicas and the minimum size of the replies, which is one empty page each.
-func EstimateReplicaComparisons(next *topology.Epoch) (replicas int, bytes int64) {
+func EstimateReplicaReductionCost(next *topology.Epoch) (replicas int, bytes int64) {
 	for p := range next.Ring.Partitions() {
 		owners := next.Ring.Owners(p)
 		for _, i := range next.Pullers(p) {

@@ -273,7 +273,7 @@ const progressTimeout = 500 * time.Millisecond
 
 // Progress polls all members and returns their combined progress.
 func (m *Mover) Progress(ctx context.Context, v *cluster.View) Progress {
-	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.ExtraNetworkDelay(v))
+	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.ExtraTimeoutForSlowNetwork(v))
 	defer cancel()
 	return m.pollMembers(ctx, v).progress(wording.For(ctx))
 }

@@ -96,7 +96,7 @@ func (m *Mover) instanceStatusJSON(v *cluster.View) string {
 	}
 	b, _ := json.Marshal(fleet.InstanceStatus{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stopID.Load(), Ready: m.cluster.Ready(),
 		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.unreachableDurations(),
-		HeldBack: m.readinessWithheld.Load(), Patient: m.mayDelayHandover()})
+		HeldBack: m.readinessWithheld.Load(), Patient: m.mayDelayDataHandover()})
 	return string(b)
 }
 
@@ -111,9 +111,9 @@ func anyMemberStopping(v *cluster.View) bool {
 	return slices.ContainsFunc(v.Standings, func(s topology.Standing) bool { return s.Stop != 0 })
 }
 
-// rolesMayChange reports whether the cluster may need to change which members store data, for example because one
+// ownersMayNeedToChange reports whether the cluster may need to change which members store data, for example because one
 // is down or stopping. It uses only local state, so that a healthy cluster need not poll its members.
-func (m *Mover) rolesMayChange(v *cluster.View) bool {
+func (m *Mover) ownersMayNeedToChange(v *cluster.View) bool {
 	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.HasTooFewOwners(v.Epoch, n.Centre) }
 	membersChange := anyMemberStopping(v) || len(m.unreachableDurations()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
 	return v.Policy != m.cfg.Policy || membersChange || fleet.ShouldMoveToLowerPodOrdinal(v.Epoch)
@@ -141,26 +141,26 @@ func (s *pollResult) planOwnersAndStandbys() (next *topology.Epoch, waitReason, 
 	return fleet.PlanRoles(s.Epoch, members, func(ids []string) bool { return s.partitionsAtRisk(s.Ring, ids).Len() == 0 })
 }
 
-// shouldDelayHandover reports whether to postpone the epoch next, in which stopping nodes hand over their
+// shouldDelayDataHandover reports whether to postpone the epoch next, in which stopping nodes hand over their
 // partitions. It is postponed if the whole cluster seems to be shutting down, because the new owners would then
 // stop too.
-func (s *pollResult) shouldDelayHandover(next *topology.Epoch) bool {
+func (s *pollResult) shouldDelayDataHandover(next *topology.Epoch) bool {
 	members, err := s.fleetMembers()
 	return err == nil && fleet.ShouldDelayHandover(s.Epoch, next, members)
 }
 
 // explainWhyOwnerNotReplaced returns the reason why an absent or stopping owner has not been replaced yet, or nil.
 func (m *Mover) explainWhyOwnerNotReplaced(ctx context.Context, v *cluster.View) error {
-	if !m.rolesMayChange(v) {
+	if !m.ownersMayNeedToChange(v) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.ExtraNetworkDelay(v))
+	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.ExtraTimeoutForSlowNetwork(v))
 	defer cancel()
 	_, waiting, err := m.pollMembers(ctx, v).planOwnersAndStandbys()
-	return cmp.Or(err, waiting, m.policyMismatchWarning(v))
+	return cmp.Or(err, waiting, m.ownerPolicyMismatchWarning(v))
 }
 
-func (m *Mover) policyMismatchWarning(v *cluster.View) error {
+func (m *Mover) ownerPolicyMismatchWarning(v *cluster.View) error {
 	if v.Policy == m.cfg.Policy {
 		return nil
 	}
@@ -181,10 +181,10 @@ const (
 // IsStopping reports whether this node has begun a graceful shutdown.
 func (m *Mover) IsStopping() bool { return m.stopID.Load() != 0 }
 
-// maxHandoverDelay returns how long a stopping node may wait to see whether the whole cluster is shutting down,
+// maxDataHandoverDelay returns how long a stopping node may wait to see whether the whole cluster is shutting down,
 // before it hands over its partitions. It is a third of the shutdown grace period, which leaves time to repeat the
 // data transfer if necessary.
-func (m *Mover) maxHandoverDelay(ctx context.Context) time.Duration {
+func (m *Mover) maxDataHandoverDelay(ctx context.Context) time.Duration {
 	within := m.cfg.StopWithin
 	if deadline, bounded := ctx.Deadline(); bounded {
 		within = min(within, deadline.Sub(run.Now()))
@@ -192,7 +192,7 @@ func (m *Mover) maxHandoverDelay(ctx context.Context) time.Duration {
 	return within / 3
 }
 
-func (m *Mover) mayDelayHandover() bool {
+func (m *Mover) mayDelayDataHandover() bool {
 	until := m.delayHandoverUntil.Load()
 	return until != nil && run.Now().Before(*until)
 }
@@ -201,7 +201,7 @@ func (m *Mover) mayDelayHandover() bool {
 // the error says what the node was waiting for. The returned view is the last one checked, and may be nil.
 // checkSafe must call kvstore.Status.CheckSafeToStop for this node.
 func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) (*cluster.View, error) {
-	m.delayHandoverUntil.Store(new(run.Now().Add(m.maxHandoverDelay(ctx))))
+	m.delayHandoverUntil.Store(new(run.Now().Add(m.maxDataHandoverDelay(ctx))))
 	m.stopID.Store(m.store.Self.Actor | 1)
 	var waiting error
 	logAt := run.Now().Add(firstStopLogDelay)
@@ -227,7 +227,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if ctx.Err() == nil || waiting == nil {
 			// Remember what the shutdown is waiting for. A check that ctx interrupted does not overwrite an
 			// earlier, more useful reason.
-			waiting = AddHandoverAdvice(latest, why)
+			waiting = AddOwnersOptionAdvice(latest, why)
 		}
 		late := ctx.Err() != nil || run.Since(began) > standbyStopTimeout
 		mayClose := why == nil && (late || !m.hasHintsToDeliver(v))
@@ -246,10 +246,10 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 	}
 }
 
-// AddHandoverAdvice extends err with a suggestion to set Options.Owners. That option makes stopping nodes hand over
+// AddOwnersOptionAdvice extends err with a suggestion to set Options.Owners. That option makes stopping nodes hand over
 // their data, which is necessary if they never return. It returns err unchanged if err is nil, the option is
 // already set, or no member has shut down while holding data.
-func AddHandoverAdvice(v *cluster.View, err error) error {
+func AddOwnersOptionAdvice(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err
 	}

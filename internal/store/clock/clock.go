@@ -122,9 +122,9 @@ func (c *Clock) AdvancePastSavedStamp(savedStamp uint64) {
 	c.stamps.Adopt(c.resumed)
 }
 
-// AdvancePastRestoredCluster is called in a cluster that is restored from a backup. It advances the clock past
+// AdvancePastRestoredStamps is called in a cluster that is restored from a backup. It advances the clock past
 // ceiling, the upper bound on the original cluster's timestamps, regardless of the wall clock.
-func (c *Clock) AdvancePastRestoredCluster(ceiling uint64) {
+func (c *Clock) AdvancePastRestoredStamps(ceiling uint64) {
 	c.inherited.Store(ceiling)
 	c.stamps.Adopt(ceiling)
 }
@@ -141,7 +141,7 @@ func (c *Clock) Current() (timestamp uint64) { return c.stamps.Now() }
 // TryAdvancePast advances the clock past lowerBound without blocking. It returns false if that would need a disk
 // write, or if lowerBound is too far in the future.
 func (c *Clock) TryAdvancePast(lowerBound uint64) bool {
-	c.MarkInUse()
+	c.RecordWriteActivity()
 	_, err := c.stamps.Next(lowerBound)
 	return err == nil
 }
@@ -281,7 +281,7 @@ func (c *Clock) IssueTimestamp(ctx context.Context, lowerBound uint64, deadline 
 		_ = c.Observe(lowerBound)
 		switch stamp, err := c.stamps.Next(lowerBound); {
 		case err == nil:
-			c.MarkInUse()
+			c.RecordWriteActivity()
 			return stamp, nil
 		case errors.Is(err, vclock.ErrFuture):
 			return 0, fmt.Errorf("%w: %w", errs.ClockSkew, err)
@@ -321,9 +321,9 @@ func (c *Clock) DiskWaitSince(began time.Time) time.Duration {
 	return min(w.to.Sub(w.from), w.to.Sub(began))
 }
 
-// MarkInUse records that the node is issuing timestamps or accepting writes. Only then does RefreshTimestampCeiling keep
+// RecordWriteActivity records that the node is issuing timestamps or accepting writes. Only then does RefreshTimestampCeiling keep
 // saving new upper bounds on timestamps, which spares an idle node the disk writes.
-func (c *Clock) MarkInUse() {
+func (c *Clock) RecordWriteActivity() {
 	if !c.used.Load() { // load first to avoid cache line contention
 		c.used.Store(true)
 	}

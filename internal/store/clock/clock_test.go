@@ -65,7 +65,7 @@ func TestAClockThatWasPutBackIsNotWaitedFor(t *testing.T) {
 func TestCoverLastReadsNoTime(t *testing.T) {
 	var ceiling TimestampCeiling
 	c := open(t, noon.Add(time.Hour), &ceiling)
-	c.AdvancePastRestoredCluster(vclock.NewStamp(noon))
+	c.AdvancePastRestoredStamps(vclock.NewStamp(noon))
 	require.NoError(t, c.RaiseCeilingAboveLastStamp())
 	require.Greater(t, ceiling.Stamp, vclock.NewStamp(noon))
 	require.WithinDuration(t, noon, vclock.StampTime(ceiling.Stamp), time.Second)
@@ -96,7 +96,7 @@ func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
 			return err
 		},
 		"takes writes": func(c *Clock) error {
-			c.MarkInUse()
+			c.RecordWriteActivity()
 			return c.RefreshTimestampCeiling()
 		},
 	} {

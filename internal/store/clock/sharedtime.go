@@ -108,9 +108,9 @@ func (c *Clock) clusterOrWallTime(monotonicNow, wall time.Time) time.Time {
 	return c.physicalTimeAt(monotonicNow, wall)
 }
 
-// StampForMessage returns a current timestamp that other nodes will accept. Unlike Now it never returns 0, so the
+// CurrentNonzeroTimestamp returns a current timestamp that other nodes will accept. Unlike Now it never returns 0, so the
 // receiver of a message can always compute its Age.
-func (c *Clock) StampForMessage() uint64 {
+func (c *Clock) CurrentNonzeroTimestamp() uint64 {
 	if stamp := c.Now(); stamp != 0 {
 		return stamp
 	}

@@ -164,8 +164,8 @@ func IsEngineDir(fsys vfs.FS, dir string) bool {
 	})
 }
 
-// IsStillBackup reports whether a backup returned by List has been neither renamed nor opened as a node since.
-func IsStillBackup(fsys vfs.FS, dir string) bool {
+// BackupExistsUnopened reports whether a backup returned by List has been neither renamed nor opened as a node since.
+func BackupExistsUnopened(fsys vfs.FS, dir string) bool {
 	_, err := fsys.Stat(dir)
 	return !errors.Is(err, fs.ErrNotExist) && !wasOpenedAsNode(fsys, dir)
 }

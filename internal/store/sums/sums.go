@@ -72,10 +72,10 @@ func (s Sum) Minus(t Sum) Sum {
 	return Sum{lo, s.hi - t.hi - borrow}
 }
 
-// InitialSum returns the starting value of a partition's checksum. It depends on the GC horizon, so that checksums
+// InitialPartitionChecksum returns the starting value of a partition's checksum. It depends on the GC horizon, so that checksums
 // of different time ranges never match. nonce is normally 0. A replica whose checksum is incomplete passes a unique
 // nonce to force a mismatch.
-func InitialSum(partition int, horizon, nonce uint64) Sum {
+func InitialPartitionChecksum(partition int, horizon, nonce uint64) Sum {
 	var buf [20]byte
 	b := binary.LittleEndian.AppendUint32(buf[:0], uint32(partition))
 	h := sha256.Sum256(binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(b, horizon), nonce))

@@ -117,8 +117,8 @@ func TestSlotsOfLongRound(t *testing.T) {
 
 // TestBase: an unknown sum is not the sum of nothing, and each horizon counts for its own partition.
 func TestBase(t *testing.T) {
-	all := []sums.Sum{{}, sums.InitialSum(1, 0, 0), sums.InitialSum(2, 0, 0), sums.InitialSum(1, 1, 0), sums.InitialSum(1, 0, 1),
-		sums.InitialSum(1, 5, 0).Plus(sums.InitialSum(2, 6, 0)), sums.InitialSum(1, 6, 0).Plus(sums.InitialSum(2, 5, 0))}
+	all := []sums.Sum{{}, sums.InitialPartitionChecksum(1, 0, 0), sums.InitialPartitionChecksum(2, 0, 0), sums.InitialPartitionChecksum(1, 1, 0), sums.InitialPartitionChecksum(1, 0, 1),
+		sums.InitialPartitionChecksum(1, 5, 0).Plus(sums.InitialPartitionChecksum(2, 6, 0)), sums.InitialPartitionChecksum(1, 6, 0).Plus(sums.InitialPartitionChecksum(2, 5, 0))}
 	for i, s := range all {
 		require.NotContains(t, all[:i], s, "sum %d", i)
 	}

@@ -86,7 +86,7 @@ func (t *Throttle) ChargeWrittenBytes(job pace.JobKind, bytes int) (requiredPaus
 // latency of 100 ms, for example, the job needs batches of 100 kB.
 func (t *Throttle) MaxWALBatchBytes(job pace.JobKind, fullSize int) int {
 	rate := min(t.AllowedPace(job).LogRate, backgroundRate)
-	duringOneWrite := int64(float64(rate) * t.WriteDelay().Seconds())
+	duringOneWrite := int64(float64(rate) * t.RecentWALLatency().Seconds())
 	return int(min(max(int64(fullSize)*rate/backgroundRate, duringOneWrite), int64(fullSize)))
 }
 

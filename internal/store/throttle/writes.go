@@ -100,9 +100,9 @@ func (t *Throttle) RecordWriteEnd(began time.Time, batch []lsm.Record, err error
 	}
 }
 
-// WriteDelay returns the recent WAL latency of client writes. If the WAL is stalled, it returns the time since a
+// RecentWALLatency returns the recent WAL latency of client writes. If the WAL is stalled, it returns the time since a
 // write last finished.
-func (t *Throttle) WriteDelay() time.Duration {
+func (t *Throttle) RecentWALLatency() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.collectWriteStatsIfDueLocked(run.Now())

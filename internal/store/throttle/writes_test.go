@@ -34,7 +34,7 @@ func TestShardsMatchOneThrottle(t *testing.T) {
 			now := time.Now()
 			switch step := r.IntN(10); {
 			case step == 0:
-				require.Equal(t, want.Delay(now), th.WriteDelay())
+				require.Equal(t, want.Delay(now), th.RecentWALLatency())
 				load := th.currentLoad()
 				require.Equal(t, want.Rate(now), load.SpareLogRate)
 				require.Equal(t, want.Busy(now), load.HasActiveCallers)

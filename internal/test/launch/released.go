@@ -22,12 +22,12 @@ const exitNoHistory = 3
 func BuildAgainstRelease(t testing.TB, source, version string, files ...string) (program string) {
 	t.Helper()
 	flags := []string{"-trimpath", "-gcflags=example.com/kvstore/...=-l -dwarf=false"}
-	return Build(t, source, UnpackRelease(t, version), append(flags, files...)...)
+	return BuildAgainstSource(t, source, UnpackRelease(t, version), append(flags, files...)...)
 }
 
-// Build compiles the program in programDir as a separate module, against the kvstore source in kvstoreDir. It
+// BuildAgainstSource compiles the program in programDir as a separate module, against the kvstore source in kvstoreDir. It
 // returns the binary's path. args lists build flags followed by file names.
-func Build(t testing.TB, programDir, kvstoreDir string, args ...string) (program string) {
+func BuildAgainstSource(t testing.TB, programDir, kvstoreDir string, args ...string) (program string) {
 	t.Helper()
 	kvstoreDir, err := filepath.Abs(kvstoreDir)
 	require.NoError(t, err)

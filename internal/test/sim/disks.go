@@ -31,9 +31,9 @@ func (s *FaultyDisk) InjectedError(op vfs.Op) error {
 }
 
 // ConfigureNode returns a Configure function that injects the faults into node i of a simulated cluster.
-func (s *FaultyDisk) ConfigureNode(i int) func(int, *kvstore.Options) {
+func (s *FaultyDisk) ConfigureNode(faultyNode int) func(int, *kvstore.Options) {
 	return func(j int, o *kvstore.Options) {
-		if i == j {
+		if faultyNode == j {
 			o.FS = vfs.Faulty(o.FS, s.InjectedError)
 		}
 	}
@@ -118,8 +118,8 @@ func ReadFile(c *kvtest.Cluster, disk *vfs.Mem, name string) []byte {
 	return text
 }
 
-// FillIdenticalTables stores the same keys on every node and compacts them into tables.
-func FillIdenticalTables(c *kvtest.Cluster, keys int) {
+// FillAllNodesWithSameKeys stores the same keys on every node and compacts them into tables.
+func FillAllNodesWithSameKeys(c *kvtest.Cluster, keys int) {
 	c.T.Helper()
 	now := time.Now()
 	for _, n := range c.Nodes() {

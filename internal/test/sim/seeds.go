@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// IsFullRun reports whether simulations should run all their seeds rather than a sample. The flags -seeds and -seed
+// ShouldRunAllSeeds reports whether simulations should run all their seeds rather than a sample. The flags -seeds and -seed
 // request that, as does KVSTORE_TORTURE=1.
-func IsFullRun() bool { return effort.IsAnyFlagSet("seeds", "seed") || effort.IsTortureRun() }
+func ShouldRunAllSeeds() bool { return effort.IsAnyFlagSet("seeds", "seed") || effort.IsTortureRun() }
 
 // RunFewSeeds runs test once per seed. A plain "go test" uses only seed 1. If the flag -seeds or -seed is given,
 // with any value, it uses seeds 1 to n. With KVSTORE_TORTURE=1 it uses seeds 1 to 20*n.
@@ -18,7 +18,7 @@ func RunFewSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	switch {
 	case effort.IsTortureRun():
 		n *= 20
-	case !IsFullRun():
+	case !ShouldRunAllSeeds():
 		n = 1
 	}
 	for seed := uint64(1); seed <= uint64(n); seed++ {
@@ -38,7 +38,7 @@ func RunSeedsOfSlowTest(t *testing.T, n int, test func(t *testing.T, seed uint64
 // ManySeeds runs test once per seed through kvtest.Seeds. A plain "go test" uses only a quarter of the n seeds.
 func ManySeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	t.Helper()
-	if !IsFullRun() {
+	if !ShouldRunAllSeeds() {
 		n = max(n/4, 1)
 	}
 	kvtest.Seeds(t, n, test)

@@ -20,7 +20,7 @@ type FS struct {
 
 	mu struct {
 		sync.Mutex
-		files map[string]*fileHistory
+		files map[string]*fileSyncState
 		// nameSeq counts file creations and renames.
 		nameSeq uint64
 		// synced maps each directory to the value of nameSeq at the start of its last successful sync. File
@@ -29,8 +29,8 @@ type FS struct {
 	}
 }
 
-// A fileHistory is the sync state of one file. It is guarded by FS.mu.
-type fileHistory struct {
+// A fileSyncState is the sync state of one file. It is guarded by FS.mu.
+type fileSyncState struct {
 	dir string
 	// nameSeq is the sequence number of the creation or rename that gave the file its name. It is 0 if the file
 	// already existed.
@@ -63,8 +63,8 @@ func (e ByteRange) union(other ByteRange) ByteRange {
 	return ByteRange{min(e.From, other.From), max(e.To, other.To)}
 }
 
-// A State describes how much of a file is durable.
-type State struct {
+// A Durability describes how much of a file is durable.
+type Durability struct {
 	AtRisk          ByteRange // A power failure may lose these bytes.
 	DirEntryDurable bool      // The directory entry is durable.
 	Synced          bool      // Something was written and then synced.
@@ -73,49 +73,49 @@ type State struct {
 // New returns an FS that wraps fsys. It calls beforeDestroy before a file is removed, renamed or replaced.
 func New(fsys vfs.FS, beforeDestroy func(name string)) *FS {
 	a := &FS{FS: fsys, beforeDestroy: beforeDestroy}
-	a.mu.files = map[string]*fileHistory{}
+	a.mu.files = map[string]*fileSyncState{}
 	a.mu.synced = map[string]uint64{}
 	return a
 }
 
-// State returns the durability state of the named file.
-func (a *FS) State(name string) State {
+// Durability returns the durability state of the named file.
+func (a *FS) Durability(name string) Durability {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	h := a.mu.files[name]
 	if h == nil {
-		return State{DirEntryDurable: true}
+		return Durability{DirEntryDurable: true}
 	}
-	return a.stateLocked(h)
+	return a.durabilityLocked(h)
 }
 
-// StateOf returns the durability state of an open file. audited is false unless an FS opened f for writing.
-func StateOf(f vfs.File) (s State, audited bool) {
+// DurabilityOf returns the durability state of an open file. audited is false unless an FS opened f for writing.
+func DurabilityOf(f vfs.File) (s Durability, audited bool) {
 	open, audited := f.(*auditedFile)
 	if !audited {
-		return State{}, false
+		return Durability{}, false
 	}
 	open.fs.mu.Lock()
 	defer open.fs.mu.Unlock()
-	return open.fs.stateLocked(open.history), true
+	return open.fs.durabilityLocked(open.history), true
 }
 
-func (a *FS) stateLocked(h *fileHistory) State {
-	return State{AtRisk: h.unsynced.union(h.lost), DirEntryDurable: h.nameSeq <= a.mu.synced[h.dir], Synced: h.synced}
+func (a *FS) durabilityLocked(h *fileSyncState) Durability {
+	return Durability{AtRisk: h.unsynced.union(h.lost), DirEntryDurable: h.nameSeq <= a.mu.synced[h.dir], Synced: h.synced}
 }
 
-// recordNameLocked records that the file with history h has a new, unsynced directory entry.
-func (a *FS) recordNameLocked(name string, h *fileHistory) {
+// noteNewDirEntryLocked records that the file with history h has a new, unsynced directory entry.
+func (a *FS) noteNewDirEntryLocked(name string, h *fileSyncState) {
 	a.mu.nameSeq++
 	h.dir = path.Dir(name)
 	h.nameSeq = a.mu.nameSeq
 	a.mu.files[name] = h
 }
 
-// historyLocked returns the history of the named file, starting an empty one if the file is not tracked yet.
-func (a *FS) historyLocked(name string) *fileHistory {
+// syncStateLocked returns the history of the named file, starting an empty one if the file is not tracked yet.
+func (a *FS) syncStateLocked(name string) *fileSyncState {
 	if a.mu.files[name] == nil {
-		a.mu.files[name] = &fileHistory{}
+		a.mu.files[name] = &fileSyncState{}
 	}
 	return a.mu.files[name]
 }
@@ -128,8 +128,8 @@ func (a *FS) Create(name string) (vfs.File, error) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	h := &fileHistory{}
-	a.recordNameLocked(name, h)
+	h := &fileSyncState{}
+	a.noteNewDirEntryLocked(name, h)
 	return &auditedFile{File: f, fs: a, history: h}, nil
 }
 
@@ -140,7 +140,7 @@ func (a *FS) OpenReadWrite(name string) (vfs.File, error) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return &auditedFile{File: f, fs: a, history: a.historyLocked(name)}, nil
+	return &auditedFile{File: f, fs: a, history: a.syncStateLocked(name)}, nil
 }
 
 func (a *FS) Remove(name string) error {
@@ -162,9 +162,9 @@ func (a *FS) Rename(oldname, newname string) error {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	h := a.historyLocked(oldname)
+	h := a.syncStateLocked(oldname)
 	delete(a.mu.files, oldname)
-	a.recordNameLocked(newname, h)
+	a.noteNewDirEntryLocked(newname, h)
 	return nil
 }
 
@@ -186,7 +186,7 @@ func (a *FS) SyncDir(dir string) error {
 type auditedFile struct {
 	vfs.File
 	fs      *FS
-	history *fileHistory
+	history *fileSyncState
 }
 
 func (f *auditedFile) WriteAt(p []byte, off int64) (int, error) {

@@ -84,7 +84,7 @@ func (s *segmentAllocator) segmentsInNextChunkLocked() int {
 func (s *segmentAllocator) growLocked(n int) {
 	s.mu.parts += n
 	s.mu.Unlock()
-	c := &memoryChunk{memory: s.pool.DetachIdle(n * s.size)}
+	c := &memoryChunk{memory: s.pool.DetachIdleBuffer(n * s.size)}
 	if c.memory == nil {
 		c.memory = offheap.Alloc(n * s.size)
 		offheap.Prefault(c.memory)

@@ -16,9 +16,9 @@ type Cache struct {
 	shift        uint
 	segmentBytes int
 	capacity     atomic.Int64
-	// fillBlockers counts the BlockFills calls that have no matching UnblockFills yet.
-	fillBlockers atomic.Int32
-	// changes counts the calls of BlockFills and UnblockFills. Fill rejects the result of a read during which the
+	// fillSuspensions counts the SuspendFills calls that have no matching ResumeFills yet.
+	fillSuspensions atomic.Int32
+	// changes counts the calls of SuspendFills and ResumeFills. Fill rejects the result of a read during which the
 	// count changed.
 	changes   atomic.Uint32
 	allocator segmentAllocator
@@ -101,12 +101,12 @@ func (c *Cache) Close() { c.SetCapacity(0) }
 
 // Get returns the cached record for a key. The record's Value is appended to dst, and its Key aliases the argument.
 func (c *Cache) Get(token uint64, key, dst []byte) (base.Record, bool) {
-	return c.GetWithKnownValue(token, key, dst, nil)
+	return c.GetWithoutCopyIfEqual(token, key, dst, nil)
 }
 
-// GetWithKnownValue is like Get, but avoids a copy if the cached value equals knownValue. The record's Value then
+// GetWithoutCopyIfEqual is like Get, but avoids a copy if the cached value equals knownValue. The record's Value then
 // aliases knownValue.
-func (c *Cache) GetWithKnownValue(token uint64, key, dst, knownValue []byte) (base.Record, bool) {
+func (c *Cache) GetWithoutCopyIfEqual(token uint64, key, dst, knownValue []byte) (base.Record, bool) {
 	if c == nil {
 		return base.Record{}, false
 	}
@@ -134,7 +134,7 @@ func (c *Cache) Update(r *base.Record) {
 	// Count this write before looking for the cached record, so that a concurrent reader cannot leave the old value
 	// in the cache. The reader's Fill either sees the changed counter and caches nothing, or adds its record in
 	// time for the update below.
-	s.generation(hash).Add(1)
+	s.writeCounter(hash).Add(1)
 	if !s.filled.Load() {
 		return
 	}
@@ -152,7 +152,7 @@ func (c *Cache) BeginRead(token uint64) FillTicket {
 		return FillTicket{}
 	}
 	hash := base.MixToken(token)
-	return FillTicket{changes: c.changes.Load(), generation: c.shard(hash).generation(hash).Load()}
+	return FillTicket{changes: c.changes.Load(), generation: c.shard(hash).writeCounter(hash).Load()}
 }
 
 // Fill caches a copy of r, the result of a read, unless it may have become stale since the ticket was issued. See
@@ -170,9 +170,9 @@ func (c *Cache) Fill(t FillTicket, r *base.Record) {
 		// cached.
 		s.filled.Store(true)
 	}
-	fresh := c.fillBlockers.Load() == 0 && c.changes.Load() == t.changes && s.generation(hash).Load() == t.generation
+	fresh := c.fillSuspensions.Load() == 0 && c.changes.Load() == t.changes && s.writeCounter(hash).Load() == t.generation
 	if fresh {
-		s.fillLocked(hash, r)
+		s.addIfAbsentLocked(hash, r)
 	}
 	s.mu.Unlock()
 	if !fresh {
@@ -181,24 +181,24 @@ func (c *Cache) Fill(t FillTicket, r *base.Record) {
 	c.allocator.refill()
 }
 
-// BlockFills makes Fill drop the result of every read that starts before the matching UnblockFills. Calls may
+// SuspendFills makes Fill drop the result of every read that starts before the matching ResumeFills. Calls may
 // overlap.
-func (c *Cache) BlockFills() {
+func (c *Cache) SuspendFills() {
 	if c != nil {
-		c.fillBlockers.Add(1)
+		c.fillSuspensions.Add(1)
 		c.changes.Add(1)
 	}
 }
 
-// UnblockFills undoes one call to BlockFills.
-func (c *Cache) UnblockFills() {
+// ResumeFills undoes one call to SuspendFills.
+func (c *Cache) ResumeFills() {
 	if c != nil {
 		c.changes.Add(1)
-		c.fillBlockers.Add(-1)
+		c.fillSuspensions.Add(-1)
 	}
 }
 
-// EvictToken removes all cached records with the given token. The caller must have called BlockFills.
+// EvictToken removes all cached records with the given token. The caller must have called SuspendFills.
 func (c *Cache) EvictToken(token uint64) {
 	if c == nil {
 		return
@@ -211,7 +211,7 @@ func (c *Cache) EvictToken(token uint64) {
 }
 
 // EvictRange removes all cached records with tokens in [lo, hi] by scanning the whole cache. The caller must have
-// called BlockFills.
+// called SuspendFills.
 func (c *Cache) EvictRange(lo, hi uint64) { c.EvictSpans(base.Spans{{Lo: lo, Hi: hi}}) }
 
 // EvictSpans scans a shard's index in steps, and unlocks the shard between them. tagsPerLockHold is the width of
@@ -270,7 +270,7 @@ func (c *Cache) PrefetchSlot(token uint64) {
 	}
 	hash := base.MixToken(token)
 	s := c.shard(hash)
-	prefetch.ForRead(s.generation(hash))
+	prefetch.ForRead(s.writeCounter(hash))
 	if !s.filled.Load() || !s.mu.TryRLock() {
 		return
 	}

@@ -77,15 +77,15 @@ func TestAgainstMap(t *testing.T) {
 				rec := s.write(key)
 				c.Update(&rec)
 			case k < 110:
-				c.BlockFills()
+				c.SuspendFills()
 				old, ok := s.all[key]
 				delete(s.all, key)
 				if ok {
 					c.EvictToken(old.Token)
 				}
-				c.UnblockFills()
+				c.ResumeFills()
 			case k == 110:
-				c.BlockFills()
+				c.SuspendFills()
 				lo := r.Uint64()
 				hi := lo + r.Uint64()>>4
 				for k, old := range s.all {
@@ -94,7 +94,7 @@ func TestAgainstMap(t *testing.T) {
 					}
 				}
 				c.EvictRange(lo, hi)
-				c.UnblockFills()
+				c.ResumeFills()
 			case k < 114:
 				capacity = int64(r.IntN(1 << 20))
 				c.SetCapacity(capacity)
@@ -244,11 +244,11 @@ func requireShape(t *testing.T, s *shard) {
 	if g.limit > 0 {
 		require.Positive(t, g.available())
 	}
-	for _, q := range []queue{s.mu.small, s.mu.main} {
+	for _, q := range []segmentQueue{s.mu.small, s.mu.main} {
 		for _, n := range q.order {
 			off := 0
 			for off < g.all[n].used {
-				off += allocatedBytes(g.all[n].b[off:])
+				off += recordAllocatedBytes(g.all[n].b[off:])
 			}
 			require.Equal(t, g.all[n].used, off)
 		}
@@ -282,9 +282,9 @@ func TestForgetBesideWriters(t *testing.T) {
 				c.Update(&r)
 			}
 		})
-		c.BlockFills()
+		c.SuspendFills()
 		c.EvictRange(0, half)
-		c.UnblockFills()
+		c.ResumeFills()
 		writer.Wait()
 		for i := range uint64(keys) {
 			r := numbered(first+i, 0)
@@ -309,8 +309,8 @@ func TestFill(t *testing.T) {
 		"nothing":                {func(*Cache) {}, true},
 		"an update":              {func(c *Cache) { c.Update(&newer) }, false},
 		"an update of its token": {func(c *Cache) { c.Update(&same) }, false},
-		"a hold":                 {func(c *Cache) { c.BlockFills() }, false},
-		"a hold and its release": {func(c *Cache) { c.BlockFills(); c.UnblockFills() }, false},
+		"a hold":                 {func(c *Cache) { c.SuspendFills() }, false},
+		"a hold and its release": {func(c *Cache) { c.SuspendFills(); c.ResumeFills() }, false},
 		"another fill":           {func(c *Cache) { c.Fill(c.BeginRead(r.Token), &r) }, true},
 	} {
 		c := New(1 << 20)
@@ -323,9 +323,9 @@ func TestFill(t *testing.T) {
 	}
 	c := New(1 << 20)
 	defer c.Close()
-	c.BlockFills()
+	c.SuspendFills()
 	ticket := c.BeginRead(r.Token)
-	c.UnblockFills()
+	c.ResumeFills()
 	c.Fill(ticket, &r)
 	_, held := c.Get(r.Token, r.Key, nil)
 	require.False(t, held, "begun under a hold")
@@ -382,12 +382,12 @@ func TestGetBeside(t *testing.T) {
 	r := numbered(1, 100)
 	c.Fill(c.BeginRead(r.Token), &r)
 	dst := make([]byte, 100)
-	got, _ := c.GetWithKnownValue(r.Token, r.Key, dst[:0], r.Value)
+	got, _ := c.GetWithoutCopyIfEqual(r.Token, r.Key, dst[:0], r.Value)
 	require.Same(t, &r.Value[0], &got.Value[0])
 
 	other := append([]byte{}, r.Value...)
 	other[99]++
-	got, _ = c.GetWithKnownValue(r.Token, r.Key, dst[:0], other)
+	got, _ = c.GetWithoutCopyIfEqual(r.Token, r.Key, dst[:0], other)
 	require.Same(t, &dst[0], &got.Value[0])
 	requireRecord(t, r, got)
 }
@@ -408,10 +408,10 @@ func TestLimits(t *testing.T) {
 		r := numbered(1, 10)
 		c.Fill(c.BeginRead(r.Token), &r)
 		c.Update(&r)
-		c.BlockFills()
+		c.SuspendFills()
 		c.EvictToken(r.Token)
 		c.EvictRange(0, math.MaxUint64)
-		c.UnblockFills()
+		c.ResumeFills()
 		_, held := c.Get(r.Token, r.Key, nil)
 		require.False(t, held)
 		require.LessOrEqual(t, c.Stats().Bytes, int64(4096))
@@ -505,9 +505,9 @@ func TestStress(t *testing.T) {
 			case 0:
 				c.SetCapacity(32<<10 + r.Int64N(64<<10))
 			case 1:
-				c.BlockFills()
+				c.SuspendFills()
 				c.EvictRange(r.Uint64(), math.MaxUint64)
-				c.UnblockFills()
+				c.ResumeFills()
 			default:
 				c.Stats()
 			}
@@ -577,9 +577,9 @@ func TestMemoryFollowsLiveRecords(t *testing.T) {
 	for token := range uint64(50 * live) {
 		c.Fill(c.BeginRead(token), &base.Record{Token: token, Key: key, Kind: base.Value, Value: value})
 		if token > live {
-			c.BlockFills()
+			c.SuspendFills()
 			c.EvictToken(token - live)
-			c.UnblockFills()
+			c.ResumeFills()
 		}
 	}
 	require.Less(t, c.Stats().Bytes, int64(capacity/3))

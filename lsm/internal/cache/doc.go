@@ -32,7 +32,7 @@
 //   - fill-generation: Fill takes a FillTicket obtained before the reader acquired its version. Fill drops the
 //     record if Update has since been called for a token that shares its generation counter.
 //   - forget: any change to the tables other than flushing and merging records (purging, ingesting, dropping a
-//     range, quarantining a table) calls BlockFills, evicts the affected tokens, makes the change visible,
-//     and then calls UnblockFills. Fills that overlap with the change are dropped.
+//     range, quarantining a table) calls SuspendFills, evicts the affected tokens, makes the change visible,
+//     and then calls ResumeFills. Fills that overlap with the change are dropped.
 //   - positive: the cache never records that a key is absent, because a new key can enter the tree by any path.
 package cache

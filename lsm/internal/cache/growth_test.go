@@ -25,9 +25,9 @@ func TestMemoryLevelsOffUnderChurn(t *testing.T) {
 				r.Value = value
 				c.Fill(c.BeginRead(r.Token), &r)
 				if i >= longLived+shortLived {
-					c.BlockFills()
+					c.SuspendFills()
 					c.EvictToken(numbered(i-shortLived, 0).Token)
-					c.UnblockFills()
+					c.ResumeFills()
 				}
 				if i == warmUp {
 					warmBytes = c.Stats().Bytes

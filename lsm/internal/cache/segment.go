@@ -76,8 +76,8 @@ func decodeRecord(b []byte) base.Record {
 
 func tokenOf(b []byte) uint64 { return binary.LittleEndian.Uint64(b) }
 
-// allocatedBytes returns the size of the record at the start of b, including unused space.
-func allocatedBytes(b []byte) int { return recordAlign * int(binary.LittleEndian.Uint16(b[24:])) }
+// recordAllocatedBytes returns the size of the record at the start of b, including unused space.
+func recordAllocatedBytes(b []byte) int { return recordAlign * int(binary.LittleEndian.Uint16(b[24:])) }
 
 // A segment holds records one after another.
 type segment struct {
@@ -159,17 +159,17 @@ func (g *segmentPool) bytesAt(r recordRef) []byte {
 	return g.all[off/g.size].b[off%g.size:]
 }
 
-// A queue is a FIFO of segment numbers, oldest first.
-type queue struct{ order []int }
+// A segmentQueue is a FIFO of segment numbers, oldest first.
+type segmentQueue struct{ order []int }
 
-func (q *queue) pop() int {
+func (q *segmentQueue) pop() int {
 	i := q.order[0]
 	q.order = q.order[:copy(q.order, q.order[1:])]
 	return i
 }
 
 // allocInQueue allocates n bytes in q's newest segment. It returns nil if they do not fit.
-func (g *segmentPool) allocInQueue(q *queue, n int) ([]byte, recordRef) {
+func (g *segmentPool) allocInQueue(q *segmentQueue, n int) ([]byte, recordRef) {
 	if len(q.order) == 0 {
 		return nil, 0
 	}

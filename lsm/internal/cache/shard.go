@@ -51,12 +51,12 @@ type shard struct {
 		index         index
 		ghosts        []uint32
 		segments      segmentPool
-		small         queue
-		main          queue
+		small         segmentQueue
+		main          segmentQueue
 	}
 }
 
-func (s *shard) generation(hash uint64) *atomic.Uint32 { return &s.counters[hash%generations] }
+func (s *shard) writeCounter(hash uint64) *atomic.Uint32 { return &s.counters[hash%generations] }
 
 // overheadBytesLocked returns the memory that the shard uses apart from its segments.
 func (s *shard) overheadBytesLocked() int64 {
@@ -106,9 +106,9 @@ func (s *shard) get(hash, token uint64, key, dst, known []byte) (base.Record, bo
 	return r, true
 }
 
-// fillLocked adds r to the shard. It does nothing if too many entries share r's tag, or if the key is already
+// addIfAbsentLocked adds r to the shard. It does nothing if too many entries share r's tag, or if the key is already
 // cached and therefore up to date.
-func (s *shard) fillLocked(hash uint64, r *base.Record) {
+func (s *shard) addIfAbsentLocked(hash uint64, r *base.Record) {
 	if s.mu.segments.limit == 0 {
 		return
 	}
@@ -144,8 +144,8 @@ func (s *shard) updateLocked(hash uint64, r *base.Record) {
 	case !old.Max.Less(r.Max):
 		return
 	}
-	if recordBytes(r) <= allocatedBytes(b) {
-		encodeRecord(b[:allocatedBytes(b)], r)
+	if recordBytes(r) <= recordAllocatedBytes(b) {
+		encodeRecord(b[:recordAllocatedBytes(b)], r)
 		return
 	}
 	s.mu.index.remove(i)
@@ -166,7 +166,7 @@ func sameContent(a, b *base.Record) bool {
 }
 
 // addLocked appends r to q, evicting other records as needed. r must fit in a segment.
-func (s *shard) addLocked(q *queue, hash, uses uint64, r *base.Record) {
+func (s *shard) addLocked(q *segmentQueue, hash, uses uint64, r *base.Record) {
 	drained := 0
 	for ; s.mu.index.isFull(); drained++ {
 		s.evictSegmentLocked(drained >= maxRetainingEvictions)
@@ -216,7 +216,7 @@ func (s *shard) compactOldestSegmentLocked() {
 func (s *shard) forEachLiveRecordLocked(number int, visit func(i int, hash uint64, b []byte)) {
 	g := s.mu.segments.all[number]
 	for off := 0; off < g.used; {
-		b := g.b[off : off+allocatedBytes(g.b[off:])]
+		b := g.b[off : off+recordAllocatedBytes(g.b[off:])]
 		hash := base.MixToken(tokenOf(b))
 		if i, live := s.mu.index.findRef(hashTag(hash), recordRef((number*s.mu.segments.size+off)/recordAlign+1)); live {
 			visit(i, hash, b)
@@ -259,7 +259,7 @@ func (s *shard) evictSegmentLocked(evictAll bool) {
 
 // requeueLocked copies a record from a segment being evicted to the end of q. It cannot run out of space: the shard
 // always keeps one segment in reserve, which is enough for all records of the evicted segment.
-func (s *shard) requeueLocked(q *queue, b []byte) recordRef {
+func (s *shard) requeueLocked(q *segmentQueue, b []byte) recordRef {
 	to, at := s.mu.segments.allocInQueue(q, len(b))
 	if to == nil {
 		q.order = append(q.order, s.mu.segments.take())
@@ -321,8 +321,8 @@ func (s *shard) resizeLocked(indexBytes, maxSegments int) {
 	if maxSegments == 0 {
 		// Everything is evicted, so there is no need to look up each record.
 		g.free = append(g.free, append(s.mu.small.order, s.mu.main.order...)...)
-		s.mu.small = queue{}
-		s.mu.main = queue{}
+		s.mu.small = segmentQueue{}
+		s.mu.main = segmentQueue{}
 		*x = index{}
 		g.records = 0
 	}

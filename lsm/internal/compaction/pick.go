@@ -99,7 +99,7 @@ func (c PickOptions) upperLevelSizeFactor() float64 { return c.maxUpperRatio() /
 // Pick returns the most urgent compaction, or false if none is due.
 func Pick(slices [][]Run, c PickOptions) (Job, bool) {
 	isEligible := func(s int) bool { return c.SkipSlice == nil || !c.SkipSlice(s) }
-	if j, ok := pickExcessLevel0(slices, isEligible); ok {
+	if j, ok := pickIfTooManyLevel0Runs(slices, isEligible); ok {
 		return j, true
 	}
 	if !c.NoBottoms {
@@ -177,8 +177,8 @@ func WritePressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	return min(p, 1)
 }
 
-// pickExcessLevel0 picks MaxLevel0Inputs level 0 runs from a keyspace slice that has more than that.
-func pickExcessLevel0(slices [][]Run, isEligible func(int) bool) (Job, bool) {
+// pickIfTooManyLevel0Runs picks MaxLevel0Inputs level 0 runs from a keyspace slice that has more than that.
+func pickIfTooManyLevel0Runs(slices [][]Run, isEligible func(int) bool) (Job, bool) {
 	for s, runs := range slices {
 		if len(runs) <= MaxLevel0Inputs || !isEligible(s) {
 			continue

@@ -67,10 +67,10 @@ var switches = map[string]*bool{
 
 // Switch returns the switch for the named rule, and panics if there is none.
 // A test must set the switch before it opens any node or tree.
-func Switch(name string) *bool {
-	rule := switches[name]
+func Switch(ruleName string) *bool {
+	rule := switches[ruleName]
 	if rule == nil {
-		panic("no rule " + name)
+		panic("no rule " + ruleName)
 	}
 	return rule
 }

@@ -36,7 +36,7 @@ func ReadCheckpoint(fs vfs.FS, dir string) (*State, error) {
 
 // decodeCheckpoint reads the content of a checkpoint file.
 func decodeCheckpoint(b []byte) (*State, error) {
-	d, _, err := decodeWithMagic(b, base.CheckpointMagic, base.CheckpointName)
+	d, _, err := decodeManifestOrCheckpoint(b, base.CheckpointMagic, base.CheckpointName)
 	if err != nil {
 		return nil, err
 	}

@@ -77,10 +77,10 @@ func frameAt(b []byte, generation uint64, off int) (payload []byte, previous, su
 
 // decode decodes a whole manifest. Any bytes after the returned position are a torn write.
 func decode(b []byte) (*stateBuilder, framePosition, error) {
-	return decodeWithMagic(b, base.ManifestMagic, base.ManifestName)
+	return decodeManifestOrCheckpoint(b, base.ManifestMagic, base.ManifestName)
 }
 
-func decodeWithMagic(b []byte, magic base.Magic, name string) (*stateBuilder, framePosition, error) {
+func decodeManifestOrCheckpoint(b []byte, magic base.Magic, name string) (*stateBuilder, framePosition, error) {
 	h, err := base.DecodeHeader(b, magic, formatVersion, name)
 	if err != nil {
 		return nil, framePosition{}, err

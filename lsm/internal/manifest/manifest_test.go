@@ -112,9 +112,9 @@ func TestCreateApplyOpen(t *testing.T) {
 	require.Equal(t, uint64(2*19+10), s.NextFile)
 	for _, table := range s.Tables {
 		require.Equal(t, tableOf(table.ID), table)
-		require.Contains(t, s.ColdByFile(), table.ID)
+		require.Contains(t, s.IsColdByTableID(), table.ID)
 	}
-	require.Len(t, s.ColdByFile(), len(s.Tables))
+	require.Len(t, s.IsColdByTableID(), len(s.Tables))
 	require.NoError(t, m.Close())
 	require.NoError(t, m.Close())
 	require.ErrorIs(t, m.Apply(editOf(20)), ErrClosed)
@@ -170,7 +170,7 @@ func TestRefusedEdits(t *testing.T) {
 	moved.Level, moved.Cold = 2, true
 	require.NoError(t, m.Apply(Edit{Remove: []uint64{1}, Add: []Table{moved}}))
 	require.Contains(t, m.State().Tables, moved)
-	require.True(t, m.State().ColdByFile()[1])
+	require.True(t, m.State().IsColdByTableID()[1])
 	for _, slices := range []uint32{0, MaxSlices + 1} {
 		_, err := Create(newDir(t), dir, Params{Slices: slices})
 		require.Error(t, err)

@@ -82,8 +82,8 @@ type Edit struct {
 	LogEnd      base.LogEnd   // end of the WAL at Close; ignored if its segment is 0 or below that of State.LogEnd
 }
 
-// ColdByFile returns a new map from each live table's file number to whether it is in cold storage.
-func (s *State) ColdByFile() map[uint64]bool {
+// IsColdByTableID returns a new map from each live table's file number to whether it is in cold storage.
+func (s *State) IsColdByTableID() map[uint64]bool {
 	cold := make(map[uint64]bool, len(s.Tables))
 	for i := range s.Tables {
 		cold[s.Tables[i].ID] = s.Tables[i].Cold

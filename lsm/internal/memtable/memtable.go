@@ -115,7 +115,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 	}
 	s := t.shard(r.Token)
 	x := s.index.Load()
-	prefetch.ForWrite(&x.chains[x.rangeListIndex(r.Token)])
+	prefetch.ForWrite(&x.chains[x.chainIndexForToken(r.Token)])
 	base.SpinThenLock(&s.mu.Mutex)
 	if s.mu.maxDot.Less(r.Max) {
 		s.mu.maxDot = r.Max
@@ -125,8 +125,8 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 		if p == 0 {
 			t.putLocked(s, r, precopied)
 			s.mu.count++
-			s.mu.systemKeys += 1 - countIfUserKey(r)
-			s.mu.liveKeyDelta += 2*countIfUserValue(r) - countIfUserKey(r)
+			s.mu.systemKeys += 1 - oneIfUserKey(r)
+			s.mu.liveKeyDelta += 2*oneIfUserKeyWithValue(r) - oneIfUserKey(r)
 			break
 		}
 		old := m.recordAt(p)
@@ -135,7 +135,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 		}
 		if old.Kind != base.Causal && r.Kind != base.Causal && old.Max != r.Max {
 			if newer.IsZero() {
-				s.mu.liveKeyDelta += countIfUserValue(r) - countIfUserValue(&old)
+				s.mu.liveKeyDelta += oneIfUserKeyWithValue(r) - oneIfUserKeyWithValue(&old)
 				t.putLocked(s, r, precopied)
 			}
 			break
@@ -159,7 +159,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 // putLocked copies r into s and makes it the current record for its key. s.mu must be held.
 func (t *Table) putLocked(s *shard, r *base.Record, precopied bool) {
 	p := s.writeLocked(r, precopied)
-	s.setLocked(p)
+	s.indexRecordLocked(p)
 	t.addToSortCacheLocked(r.Token, p)
 }
 
@@ -198,20 +198,20 @@ func (t *Table) LiveKeyDelta() int {
 	return n
 }
 
-// countIfUserKey returns 1 if r has a user key, and 0 if it has a system key.
-func countIfUserKey(r *base.Record) int {
+// oneIfUserKey returns 1 if r has a user key, and 0 if it has a system key.
+func oneIfUserKey(r *base.Record) int {
 	if r.Token >= base.FirstSystemToken {
 		return 0
 	}
 	return 1
 }
 
-// countIfUserValue returns 1 if r has a user key and is not a tombstone, and otherwise 0.
-func countIfUserValue(r *base.Record) int {
+// oneIfUserKeyWithValue returns 1 if r has a user key and is not a tombstone, and otherwise 0.
+func oneIfUserKeyWithValue(r *base.Record) int {
 	if r.Kind == base.Tombstone {
 		return 0
 	}
-	return countIfUserKey(r)
+	return oneIfUserKey(r)
 }
 
 // MaxDot returns the highest dot (write ID) of any record applied to the memtable.

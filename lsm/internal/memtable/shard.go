@@ -54,8 +54,8 @@ type index struct {
 	chains []slotLink
 }
 
-// rangeListIndex returns the index of the linked list in x.chains that covers token.
-func (x *index) rangeListIndex(token uint64) int {
+// chainIndexForToken returns the index of the linked list in x.chains that covers token.
+func (x *index) chainIndexForToken(token uint64) int {
 	return int(token >> 32 * uint64(len(x.chains)) >> 32)
 }
 
@@ -174,8 +174,8 @@ func (s *shard) nextSlabBytes(slabs int) int {
 	return min(maxSlabBytes>>(smallSlabs-slabs), s.slabBytes)
 }
 
-// setLocked makes the record at p the current record for its key, growing the index if necessary.
-func (s *shard) setLocked(p recordRef) {
+// indexRecordLocked makes the record at p the current record for its key, growing the index if necessary.
+func (s *shard) indexRecordLocked(p recordRef) {
 	x := s.index.Load()
 	if shouldGrowIndex(s.mu.used, len(x.slots)) && len(x.slots) < maxSlots {
 		x = s.growLocked(x)
@@ -199,7 +199,7 @@ func (x *index) set(m slabs, token uint64, p recordRef) bool {
 		old := t.ref()
 		if old == 0 {
 			t.token.Store(token)
-			first := &x.chains[x.rangeListIndex(token)]
+			first := &x.chains[x.chainIndexForToken(token)]
 			t.set(p, *first)
 			*first = slotLink(i&mask + 1)
 			return true

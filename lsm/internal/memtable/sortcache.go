@@ -61,7 +61,7 @@ func (t *Table) buildSortCache() {
 	t.lockAll()
 	t.sortCache.Store(o)
 	for i := range t.shards {
-		v.collectLocked(i, 0, math.MaxUint64)
+		v.addShardRecordsLocked(i, 0, math.MaxUint64)
 		t.shards[i].mu.Unlock()
 	}
 	v.sort()

@@ -36,7 +36,7 @@ const itemBytes = 16
 // them, or only one shard's writers if lo equals hi. The view must be closed.
 func (t *Table) View(lo, hi uint64) *View {
 	if lo == hi {
-		return t.viewToken(lo)
+		return t.singleTokenView(lo)
 	}
 	v := &View{t: t}
 	if lo < hi && hi-lo >= wideTokens {
@@ -52,7 +52,7 @@ func (t *Table) View(lo, hi uint64) *View {
 	if lo >= base.FirstSystemToken && system >= manyItems {
 		v.reserve(system)
 	} else if lo < hi && lo>>32 == hi>>32 {
-		v.collectNarrowRangeLocked(lo, hi)
+		v.addNarrowRangeLocked(lo, hi)
 		for i := range t.shards {
 			t.shards[i].mu.Unlock()
 		}
@@ -60,7 +60,7 @@ func (t *Table) View(lo, hi uint64) *View {
 		return v
 	}
 	for i := range t.shards {
-		v.collectLocked(i, lo, hi)
+		v.addShardRecordsLocked(i, lo, hi)
 		t.shards[i].mu.Unlock()
 	}
 	v.sort()
@@ -74,7 +74,7 @@ func (t *Table) ImmutableView(pause func()) *View {
 	v.reserve(t.Count())
 	for i := range t.shards {
 		t.shards[i].mu.Lock()
-		v.collectLocked(i, 0, math.MaxUint64)
+		v.addShardRecordsLocked(i, 0, math.MaxUint64)
 		t.shards[i].mu.Unlock()
 		pause()
 	}
@@ -90,23 +90,23 @@ func (v *View) reserve(n int) {
 	}
 }
 
-// collectLocked adds one shard's records with tokens in [lo, hi] to the view.
-func (v *View) collectLocked(shard int, lo, hi uint64) {
-	v.t.shards[shard].collectLocked(lo, hi, func(token uint64, p recordRef) {
+// addShardRecordsLocked adds one shard's records with tokens in [lo, hi] to the view.
+func (v *View) addShardRecordsLocked(shard int, lo, hi uint64) {
+	v.t.shards[shard].visitRecordsInRangeLocked(lo, hi, func(token uint64, p recordRef) {
 		v.items = append(v.items, sortItem{token, uint64(shard)<<shardShift | uint64(p)})
 	})
 }
 
-// collectNarrowRangeLocked adds the records with tokens in [lo, hi] to the view. Each shard keeps one linked list
+// addNarrowRangeLocked adds the records with tokens in [lo, hi] to the view. Each shard keeps one linked list
 // of records per token range, and [lo, hi] must lie within one such range. The shards' lists are walked in
 // lockstep, so that their CPU cache misses overlap.
-func (v *View) collectNarrowRangeLocked(lo, hi uint64) {
-	type walk struct {
+func (v *View) addNarrowRangeLocked(lo, hi uint64) {
+	type chainCursor struct {
 		x     *index
 		shard uint64
 		at    slotLink
 	}
-	var buf [MaxShards]walk
+	var buf [MaxShards]chainCursor
 	walks := buf[:0]
 	v.items = make([]sortItem, 0, narrowItems)
 	for i := range uint64(len(v.t.shards)) {
@@ -114,9 +114,9 @@ func (v *View) collectNarrowRangeLocked(lo, hi uint64) {
 		x.over.visitRange(lo, hi, func(token uint64, _ []byte, p recordRef) {
 			v.items = append(v.items, sortItem{token, i<<shardShift | uint64(p)})
 		})
-		if first := x.chains[x.rangeListIndex(lo)]; first != 0 {
+		if first := x.chains[x.chainIndexForToken(lo)]; first != 0 {
 			prefetch.ForRead(&x.slots[first-1])
-			walks = append(walks, walk{x, i, first})
+			walks = append(walks, chainCursor{x, i, first})
 		}
 	}
 	for len(walks) > 0 {
@@ -136,13 +136,13 @@ func (v *View) collectNarrowRangeLocked(lo, hi uint64) {
 	}
 }
 
-// viewToken returns a View of the records with a single token.
-func (t *Table) viewToken(token uint64) *View {
+// singleTokenView returns a View of the records with a single token.
+func (t *Table) singleTokenView(token uint64) *View {
 	v := &View{t: t}
 	i := t.shardOf(token)
 	s := &t.shards[i]
 	s.mu.Lock()
-	s.collectTokenLocked(token, func(p recordRef) {
+	s.visitRecordsWithTokenLocked(token, func(p recordRef) {
 		v.items = append(v.items, sortItem{token, uint64(i)<<shardShift | uint64(p)})
 	})
 	s.mu.Unlock()
@@ -150,8 +150,8 @@ func (t *Table) viewToken(token uint64) *View {
 	return v
 }
 
-// VisitToken calls visit for each record with the given token, in no particular order.
-func (t *Table) VisitToken(token uint64, visit func(r base.Record)) {
+// VisitRecordsWithToken calls visit for each record with the given token, in no particular order.
+func (t *Table) VisitRecordsWithToken(token uint64, visit func(r base.Record)) {
 	if !t.nonEmpty.Load() {
 		return
 	}
@@ -159,7 +159,7 @@ func (t *Table) VisitToken(token uint64, visit func(r base.Record)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	slabs := *s.slabs.Load()
-	s.collectTokenLocked(token, func(p recordRef) { visit(slabs.recordAt(p)) })
+	s.visitRecordsWithTokenLocked(token, func(p recordRef) { visit(slabs.recordAt(p)) })
 }
 
 // allocItems allocates n items from the pool. It also returns the backing buffer, which must be returned to the
@@ -187,16 +187,16 @@ func (v *View) Close() {
 // list.
 const linkCost = 12
 
-func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) {
+func (s *shard) visitRecordsInRangeLocked(lo, hi uint64, f func(token uint64, p recordRef)) {
 	if s.mu.count == 0 || lo > hi {
 		return
 	}
 	x := s.index.Load()
 	x.over.visitRange(lo, hi, func(token uint64, _ []byte, p recordRef) { f(token, p) })
 	slots := x.slots
-	chains := x.chains[x.rangeListIndex(lo) : x.rangeListIndex(hi)+1]
+	chains := x.chains[x.chainIndexForToken(lo) : x.chainIndexForToken(hi)+1]
 	links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains))
-	if x.rangeListIndex(hi) == len(x.chains)-1 {
+	if x.chainIndexForToken(hi) == len(x.chains)-1 {
 		// Add the system keys to the estimated number of entries to visit. They have the highest tokens, so they
 		// all lie in the last token range instead of being spread evenly.
 		links += int64(s.mu.systemKeys)
@@ -223,8 +223,8 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 	}
 }
 
-// collectTokenLocked calls f for each record with the given token. It uses the same probe sequence as find.
-func (s *shard) collectTokenLocked(token uint64, f func(p recordRef)) {
+// visitRecordsWithTokenLocked calls f for each record with the given token. It uses the same probe sequence as find.
+func (s *shard) visitRecordsWithTokenLocked(token uint64, f func(p recordRef)) {
 	x := s.index.Load()
 	mask := uint64(len(x.slots) - 1)
 	for i, n := base.MixToken(token), 0; n < maxProbe; i, n = i+1, n+1 {

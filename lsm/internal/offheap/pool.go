@@ -87,9 +87,9 @@ func (p *Pool) Get(n int) []byte {
 	return b
 }
 
-// DetachIdle permanently removes an idle buffer of n bytes from the pool. The caller must release it with Free. It
+// DetachIdleBuffer permanently removes an idle buffer of n bytes from the pool. The caller must release it with Free. It
 // returns nil if n is not MinBufferBytes or no such buffer is idle.
-func (p *Pool) DetachIdle(n int) []byte {
+func (p *Pool) DetachIdleBuffer(n int) []byte {
 	if p == nil || n != p.piece {
 		return nil
 	}

@@ -37,7 +37,7 @@ func filterWordsInMemory(words, parts int) int { return int(int64(words) * int64
 // and a fraction s in memory, the false positive rate is about (1 - s/2)^k. For k = 8, half a filter gives 10%.
 type Filter struct {
 	bloom  bloom.BloomFilter // not a pointer, to save a dereference in each lookup
-	size   modulus           // number of bits in the whole filter
+	size   fastModulus       // number of bits in the whole filter
 	memory []byte            // off-heap storage for the bits; nil in a filter that is being built
 }
 
@@ -51,15 +51,15 @@ func (f *Filter) Free() {
 // filter size. This is part of the file format; see FORMAT.md.
 func probeStride(token uint64) uint64 { return base.MixToken(token) | 1 }
 
-// A modulus computes remainders by multiplication (Barrett reduction). On some CPUs, division would be nearly the
+// A fastModulus computes remainders by multiplication (Barrett reduction). On some CPUs, division would be nearly the
 // whole cost of a filter lookup.
-type modulus struct{ m, inverse uint64 }
+type fastModulus struct{ m, inverse uint64 }
 
-// newModulus returns a modulus for m, which must be between 1 and 2^63.
-func newModulus(m uint64) modulus { return modulus{m, math.MaxUint64 / m} }
+// newFastModulus returns a modulus for m, which must be between 1 and 2^63.
+func newFastModulus(m uint64) fastModulus { return fastModulus{m, math.MaxUint64 / m} }
 
 // reduce returns v % m.
-func (x modulus) reduce(v uint64) uint64 {
+func (x fastModulus) reduce(v uint64) uint64 {
 	quotient, _ := bits.Mul64(v, x.inverse) // may be one too low
 	rest := v - quotient*x.m
 	return min(rest, rest-x.m) // The subtraction wraps around unless rest >= m.
@@ -73,7 +73,7 @@ func newFilter(lists [][]uint64, bitsPerKey float64) Filter {
 	}
 	m := max(uint64(math.Ceil(float64(n)*bitsPerKey)), 64)
 	k := min(max(int(math.Round(bitsPerKey*math.Ln2)), 1), maxLocations)
-	f := Filter{bloom: *bloom.New(uint(m), uint(k)), size: newModulus(m)}
+	f := Filter{bloom: *bloom.New(uint(m), uint(k)), size: newFastModulus(m)}
 	for _, tokens := range lists {
 		setBits(f.bloom.BitSet().Words(), f.size, k, tokens)
 	}
@@ -82,7 +82,7 @@ func newFilter(lists [][]uint64, bitsPerKey float64) Filter {
 
 // setBits sets the k filter bits of each token. It writes the words directly, because BitSet.Set is not inlined and
 // would double the build time.
-func setBits(words []uint64, size modulus, k int, tokens []uint64) {
+func setBits(words []uint64, size fastModulus, k int, tokens []uint64) {
 	for _, at := range tokens {
 		step := probeStride(at)
 		for range k {
@@ -158,7 +158,7 @@ func decodeFilter(b []byte, parts int) (f Filter, known, ok bool) {
 	for i := range set {
 		set[i] = binary.LittleEndian.Uint64(b[8*i:])
 	}
-	return Filter{bloom: *bloom.FromWithM(set, uint(m), uint(k)), size: newModulus(m), memory: memory}, true, true
+	return Filter{bloom: *bloom.FromWithM(set, uint(m), uint(k)), size: newFastModulus(m), memory: memory}, true, true
 }
 
 // A tokenBuffer collects the tokens of a table being written, to build its filter. It uses off-heap memory, because

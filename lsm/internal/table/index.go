@@ -28,7 +28,7 @@ type Index struct {
 // indexBytes returns the memory needed for an index of n blocks.
 func indexBytes(n int) int { return 8*n + 8*(n+1) + 4*(n+1) }
 
-// newIndex allocates an index for n blocks. The caller must fill in first and offset, and then call buildHints.
+// newIndex allocates an index for n blocks. The caller must fill in first and offset, and then call buildInterpolationTable.
 func newIndex(n int) Index {
 	x := Index{memory: offheap.Alloc(indexBytes(n))}
 	words := unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(x.memory))), 2*n+1)
@@ -44,8 +44,8 @@ func (x *Index) Free() {
 	*x = Index{}
 }
 
-// buildHints builds the interpolation table that narrows the binary search for a token's block.
-func (x *Index) buildHints() {
+// buildInterpolationTable builds the interpolation table that narrows the binary search for a token's block.
+func (x *Index) buildInterpolationTable() {
 	first := x.first
 	n := len(first)
 	if n == 0 {
@@ -54,7 +54,7 @@ func (x *Index) buildHints() {
 	x.scale = uint(bits.LeadingZeros64(first[n-1] - first[0]))
 	p := 0
 	for i, t := range first {
-		for last := x.hintBucket(t); p <= last; p++ {
+		for last := x.interpolationBucket(t); p <= last; p++ {
 			x.hint[p] = uint32(i)
 		}
 	}
@@ -63,9 +63,9 @@ func (x *Index) buildHints() {
 	}
 }
 
-// hintBucket returns the interpolation bucket that contains token. A higher token never gets a lower bucket. The
+// interpolationBucket returns the interpolation bucket that contains token. A higher token never gets a lower bucket. The
 // token must not lie before the first block. Tokens beyond the start of the last block share that block's bucket.
-func (x *Index) hintBucket(token uint64) int {
+func (x *Index) interpolationBucket(token uint64) int {
 	n := len(x.first)
 	token = min(token, x.first[n-1])
 	p, _ := bits.Mul64((token-x.first[0])<<x.scale, uint64(n))
@@ -82,7 +82,7 @@ func (x *Index) candidateBlocks(token uint64) (lo, hi int) {
 	from := 0
 	to := len(x.first)
 	if x.hint != nil {
-		p := x.hintBucket(token)
+		p := x.interpolationBucket(token)
 		from = int(x.hint[p])
 		to = int(x.hint[p+1])
 	}
@@ -171,6 +171,6 @@ func decodeIndex(b []byte, end uint64) (Index, bool) {
 		return Index{}, false
 	}
 	x.offset[n] = end
-	x.buildHints()
+	x.buildInterpolationTable()
 	return x, true
 }

@@ -40,9 +40,9 @@ type Iter struct {
 	readWindow func(window []byte, off int64) error
 }
 
-// A blockLastToken caches the last token of a large block, since the index records only first tokens. Without it,
+// A cachedLastToken caches the last token of a large block, since the index records only first tokens. Without it,
 // each scan that starts between this block and the next would read the block and find nothing.
-type blockLastToken struct {
+type cachedLastToken struct {
 	offset, token uint64
 }
 
@@ -152,7 +152,7 @@ func (it *Iter) loadNextBlock() {
 		return
 	}
 	if it.block.n == 1 && len(it.block.bodies) > largestBlockBytes {
-		it.r.lastLargeBlock.Store(&blockLastToken{x.offset[it.next], it.block.first})
+		it.r.lastLargeBlock.Store(&cachedLastToken{x.offset[it.next], it.block.first})
 	}
 	it.next++
 	it.at = recordPos{}

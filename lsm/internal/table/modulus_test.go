@@ -17,7 +17,7 @@ func TestModulus(t *testing.T) {
 		}
 		multiple := math.MaxUint64 / m * m
 		for _, v := range []uint64{0, m - 1, m, multiple - 1, multiple, math.MaxUint64, random.Uint64()} {
-			if got := newModulus(m).reduce(v); got != v%m {
+			if got := newFastModulus(m).reduce(v); got != v%m {
 				require.Equal(t, v%m, got, "%d %% %d", v, m)
 			}
 		}

@@ -46,9 +46,9 @@ type BlockInfo struct {
 // BlockCount returns the number of the table's blocks.
 func (o *TopIndex) BlockCount() int { return o.blocks }
 
-// indexOfBlocks returns an Index that covers at least the blocks lo through hi. It may cover only part of the
+// loadIndexForBlocks returns an Index that covers at least the blocks lo through hi. It may cover only part of the
 // table, so its entry i describes block first+i.
-func (r *Reader) indexOfBlocks(lo, hi int, s *Scratch) (x *Index, first int, err error) {
+func (r *Reader) loadIndexForBlocks(lo, hi int, s *Scratch) (x *Index, first int, err error) {
 	if r.index != nil {
 		return r.index, 0, nil
 	}
@@ -61,7 +61,7 @@ func (r *Reader) AppendBlockInfos(dst []BlockInfo, from, to int, s *Scratch) ([]
 	if from == to {
 		return dst, nil
 	}
-	x, first, err := r.indexOfBlocks(from, min(to, r.blocks-1), s)
+	x, first, err := r.loadIndexForBlocks(from, min(to, r.blocks-1), s)
 	if err != nil {
 		return dst, err
 	}
@@ -77,7 +77,7 @@ func (r *Reader) AppendBlockInfos(dst []BlockInfo, from, to int, s *Scratch) ([]
 
 // VisitBlock calls visit for each record of a block. Unlike Get, it reads nothing ahead.
 func (r *Reader) VisitBlock(number int, s *Scratch, visit func(*base.Record)) error {
-	x, first, err := r.indexOfBlocks(number, number, s)
+	x, first, err := r.loadIndexForBlocks(number, number, s)
 	if err != nil {
 		return err
 	}

@@ -476,7 +476,7 @@ func TestIndexAgainstLinearSearch(t *testing.T) {
 		x := newIndex(len(first))
 		defer x.Free()
 		copy(x.first, first)
-		x.buildHints()
+		x.buildInterpolationTable()
 		asked := append([]uint64{0, math.MaxUint64, rapid.Uint64().Draw(t, "ask")}, first...)
 		for _, f := range first {
 			asked = append(asked, f-1, f+1)

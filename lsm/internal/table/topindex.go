@@ -19,9 +19,9 @@ type TopIndex struct {
 	actors         []uint64
 	blocks         int
 	pages          indexPages
-	shared         *SharedReadState               // may be nil
-	readAround     *readAroundTracker             // preloads the file around each block read; nil if disabled
-	lastLargeBlock atomic.Pointer[blockLastToken] // most recent large block that an iterator read
+	shared         *SharedReadState                // may be nil
+	readAround     *readAroundTracker              // preloads the file around each block read; nil if disabled
+	lastLargeBlock atomic.Pointer[cachedLastToken] // most recent large block that an iterator read
 }
 
 // SharedReadState holds the settings and counters that all tables of a tree share.

@@ -27,7 +27,7 @@ func (r *Reader) Verify(pace func(bytes int) error) error {
 	v := verifier{reader: r, pace: pace, hash: xxhash.New()}
 	filter := r.filter
 	if filter == nil {
-		err := v.wait(int(r.foot.index - r.foot.filter))
+		err := v.paceRead(int(r.foot.index - r.foot.filter))
 		if err == nil {
 			filter, err = r.ReadFilter(r.f, FilterParts)
 		}
@@ -52,7 +52,7 @@ func (r *Reader) VerifyHash(pace func(bytes int) error) error {
 	return v.verifyHashAndFooter()
 }
 
-func (v *verifier) wait(bytes int) error {
+func (v *verifier) paceRead(bytes int) error {
 	if v.pace == nil {
 		return nil
 	}
@@ -61,7 +61,7 @@ func (v *verifier) wait(bytes int) error {
 
 // read reads the next len(b) bytes of the file and adds them to the hash.
 func (v *verifier) read(b []byte, off int64) error {
-	if err := v.wait(len(b)); err != nil {
+	if err := v.paceRead(len(b)); err != nil {
 		return err
 	}
 	if err := ReadAt(v.reader.f, v.reader.name, b, off); err != nil {

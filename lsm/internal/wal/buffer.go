@@ -28,9 +28,9 @@ type Entry struct {
 	Applied bool
 }
 
-// A Group is the set of batches in one group commit, as returned by TakeGroup. The log goroutine owns it until the next
+// A CommitGroup is the set of batches in one group commit, as returned by TakeGroup. The log goroutine owns it until the next
 // TakeGroup.
-type Group struct {
+type CommitGroup struct {
 	// Bytes holds space for the commit group header, followed by the entries' encoded records. It is allocated off
 	// the Go heap.
 	Bytes   []byte
@@ -39,7 +39,7 @@ type Group struct {
 
 // DropUnacknowledged removes the entries whose Done has not been called yet, along with their encoded records, and
 // returns them.
-func (g *Group) DropUnacknowledged() (dropped []Entry) {
+func (g *CommitGroup) DropUnacknowledged() (dropped []Entry) {
 	if len(g.Entries) == 0 {
 		return nil
 	}
@@ -86,7 +86,7 @@ type Buffer struct {
 
 	mu struct {
 		sync.Mutex
-		group Group
+		group CommitGroup
 		// softLimit is the commit group size at which appends start to fail. It is at most limit.
 		softLimit int
 		// parked lists the writers waiting for buffer space.
@@ -107,7 +107,7 @@ type Buffer struct {
 	}
 	// spare is the half of the double buffer that writers are not filling. The log goroutine or the leading writer
 	// owns it.
-	spare  Group
+	spare  CommitGroup
 	memory atomic.Int64
 }
 
@@ -125,7 +125,7 @@ func NewBuffer(limit int) *Buffer {
 const initialBufferBytes = 64 << 10
 
 // reset empties g. If a large batch grew g to more than twice the limit, its memory is released.
-func (b *Buffer) reset(g *Group) {
+func (b *Buffer) reset(g *CommitGroup) {
 	if cap(g.Bytes) > max(2*b.limit, initialBufferBytes) {
 		b.memory.Add(-int64(cap(g.Bytes)))
 		offheap.Free(g.Bytes)
@@ -141,7 +141,7 @@ func (b *Buffer) reset(g *Group) {
 }
 
 // reserve grows g so that n more bytes fit.
-func (b *Buffer) reserve(g *Group, n int) {
+func (b *Buffer) reserve(g *CommitGroup, n int) {
 	if n <= cap(g.Bytes)-len(g.Bytes) {
 		return
 	}
@@ -160,11 +160,11 @@ func (b *Buffer) MemoryBytes() int64 { return b.memory.Load() }
 func (b *Buffer) Free() {
 	b.mu.Lock()
 	first := b.mu.group.Bytes
-	b.mu.group = Group{}
+	b.mu.group = CommitGroup{}
 	b.mu.Unlock()
 	offheap.Free(first)
 	offheap.Free(b.spare.Bytes)
-	b.spare = Group{}
+	b.spare = CommitGroup{}
 	b.memory.Store(0)
 }
 
@@ -342,7 +342,7 @@ func (b *Buffer) sleepIfIdle(writerMayLead, batching bool) bool {
 
 // TakeGroup returns everything appended since the last TakeGroup and empties the buffer. It reuses the memory of
 // the previously returned commit group.
-func (b *Buffer) TakeGroup() Group {
+func (b *Buffer) TakeGroup() CommitGroup {
 	b.reset(&b.spare)
 	b.mu.Lock()
 	b.mu.group, b.spare = b.spare, b.mu.group
@@ -355,7 +355,7 @@ func (b *Buffer) TakeGroup() Group {
 }
 
 // LastTakenGroup returns the result of the most recent TakeGroup.
-func (b *Buffer) LastTakenGroup() Group { return b.spare }
+func (b *Buffer) LastTakenGroup() CommitGroup { return b.spare }
 
 // wakeWaiters wakes the parked writers. Each appears in the list only once, so the sends cannot block.
 func wakeWaiters(parked []*SpaceWaiter) {

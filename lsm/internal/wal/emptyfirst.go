@@ -64,7 +64,7 @@ func (r *replayer) checkEmptyFirstSegment(s *segmentFile, corruptErr error) erro
 	u := &emptyFirstSegment{name: s.name, damage: corruptErr}
 	b, err := s.bytes(headBytes, GroupHeaderBytes)
 	if err != nil {
-		return s.readError(err)
+		return s.wrapReadError(err)
 	}
 	if len(b) == GroupHeaderBytes {
 		u.header, _ = decodeGroupHeader(b)
@@ -72,7 +72,7 @@ func (r *replayer) checkEmptyFirstSegment(s *segmentFile, corruptErr error) erro
 	}
 	salted, err := s.containsSalt(s.salt, headBytes+GroupHeaderBytes)
 	if err != nil {
-		return s.readError(err)
+		return s.wrapReadError(err)
 	}
 	if salted {
 		return corruptErr
@@ -92,7 +92,7 @@ func (r *replayer) skipEmptyFirstSegment(g groupHeader, segment uint64) error {
 			return u.damage
 		}
 	} else {
-		evident, err := r.noGroupMissingBefore(g, segment)
+		evident, err := r.isLogCompleteBefore(g, segment)
 		if err != nil {
 			return err
 		}
@@ -106,9 +106,9 @@ func (r *replayer) skipEmptyFirstSegment(g groupHeader, segment uint64) error {
 	return nil
 }
 
-// noGroupMissingBefore reports whether there is evidence that no commit group was lost before g, the first group of
+// isLogCompleteBefore reports whether there is evidence that no commit group was lost before g, the first group of
 // the given segment.
-func (r *replayer) noGroupMissingBefore(g groupHeader, segment uint64) (bool, error) {
+func (r *replayer) isLogCompleteBefore(g groupHeader, segment uint64) (bool, error) {
 	closed := r.extent.Closed
 	if closed.Segment != 0 && closed.Segment < r.extent.From && closed.Sequence+1 == g.sequence {
 		return true, nil
@@ -117,7 +117,7 @@ func (r *replayer) noGroupMissingBefore(g groupHeader, segment uint64) (bool, er
 	if r.extent.NewestTable > segment && !mayFollowCorruptGroup {
 		return true, nil
 	}
-	return followsReleasedSegment(r.rereader.fs, r.rereader.dir, r.extent.From, g)
+	return followsFlushedSegment(r.rereader.fs, r.rereader.dir, r.extent.From, g)
 }
 
 // finishWithEmptyLog returns Replay's result for a log without any usable commit group. It reports corruption
@@ -138,9 +138,9 @@ func (r *replayer) finishWithEmptyLog(damaged bool) (ReplayResult, error) {
 	return ReplayResult{At: Position{Sequence: r.extent.Closed.Sequence}, Live: r.out.Live, SkippedEmptyFirst: true}, nil
 }
 
-// followsReleasedSegment reports whether g was written directly after a commit group in an already flushed segment.
+// followsFlushedSegment reports whether g was written directly after a commit group in an already flushed segment.
 // That segment may still be waiting to be recycled, or its bytes may remain at the end of a recycled file.
-func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g groupHeader) (bool, error) {
+func followsFlushedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g groupHeader) (bool, error) {
 	names, err := fs.List(dir)
 	if err != nil {
 		return false, fmt.Errorf("lsm: listing the directory: %w", err)
@@ -154,9 +154,9 @@ func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g gr
 		if err != nil {
 			return false, err
 		}
-		found, err := s.containsPreviousGroup(g, firstLiveSegment)
+		found, err := s.containsCommitGroupBefore(g, firstLiveSegment)
 		if err = errors.Join(err, s.f.Close()); err != nil {
-			return false, s.readError(err)
+			return false, s.wrapReadError(err)
 		}
 		if found {
 			return true, nil
@@ -165,14 +165,14 @@ func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g gr
 	return false, nil
 }
 
-// containsPreviousGroup reports whether this file still contains the commit group that directly precedes g, left
+// containsCommitGroupBefore reports whether this file still contains the commit group that directly precedes g, left
 // over from a segment that was already flushed. It compares only headers. Checksums cannot be verified, because
 // they include the file number, which recycling changes.
 //
 // The search skips the file's first group, because that group may have a duplicate. Recovery copies unsynced groups
 // to the start of a new segment, so a copy of a first group can have the same offset and sequence number. A match
 // would not show whether g follows the original or a copy in a lost segment.
-func (s *segmentFile) containsPreviousGroup(g groupHeader, firstLiveSegment uint64) (bool, error) {
+func (s *segmentFile) containsCommitGroupBefore(g groupHeader, firstLiveSegment uint64) (bool, error) {
 	head, err := s.bytes(0, headBytes)
 	if err != nil {
 		return false, err

@@ -29,7 +29,7 @@ func (w *Writer) checkDurableBeforeRotate(s *segment) {
 
 // checkDurable checks that a segment has a durable name, and durable bytes up to end.
 func checkDurable(f vfs.File, number uint64, end int64, occasion string) {
-	s, audited := audit.StateOf(f)
+	s, audited := audit.DurabilityOf(f)
 	if audited && (!s.DirEntryDurable || s.AtRisk.StartsBefore(end)) {
 		invariants.Check(false, "group-chain", "segment %d must be durable up to %d when %s, but is %+v", number, end, occasion, s)
 	}

@@ -58,7 +58,7 @@ type Visitor func(segment uint64, off int64, records []byte) error
 // the end of the log. It writes nothing. If durable groups are missing or corrupt (see the package comment), it
 // returns a *base.CorruptError after visiting all valid groups before that point and none after it.
 func Replay(fs vfs.FS, dir string, extent ExpectedBounds, numbers []uint64, visit Visitor) (ReplayResult, error) {
-	r := replayer{visit: visit, extent: extent, rereader: rereader{fs: fs, dir: dir}}
+	r := replayer{visit: visit, extent: extent, rereader: commitGroupRereader{fs: fs, dir: dir}}
 	from := extent.From
 	defer r.rereader.close()
 	if extent.Closed.Segment >= from {
@@ -135,8 +135,8 @@ type replayer struct {
 	// waiting holds the valid commit groups that are not yet known to have been synced. Their replay is deferred,
 	// because an earlier recovery may have rewritten or discarded them. In that case a later segment reuses their
 	// sequence numbers, and they are dropped.
-	waiting  []groupRange
-	rereader rereader
+	waiting  []commitGroupRange
+	rereader commitGroupRereader
 	// truncationErr is set if the latest segment is shorter than its header says and may have lost commits. It is
 	// cleared if a later segment continues the log without a gap, which proves that nothing was lost.
 	truncationErr error
@@ -173,7 +173,7 @@ type segmentFile struct {
 	length int64 // preallocated length recorded in the file header
 }
 
-func (s *segmentFile) readError(err error) error {
+func (s *segmentFile) wrapReadError(err error) error {
 	return fmt.Errorf("lsm: reading %s: %w", s.name, err)
 }
 
@@ -187,7 +187,7 @@ func (r *replayer) replaySegment(fs vfs.FS, dir string, number uint64, required 
 	defer s.f.Close()
 	head, err := s.bytes(0, headBytes)
 	if err != nil {
-		return s.readError(err)
+		return s.wrapReadError(err)
 	}
 	salt, length, badHead := decodeSegmentHead(head, number, s.name)
 	if badHead != nil {
@@ -212,7 +212,7 @@ func (s *segmentFile) ignoreHeaderErrorIfUnused(badHead error, required bool) er
 	// anything else is written, even in a recycled file. So if data follows, the header was once intact.
 	written, err := s.hasNonZeroBytes(headBytes)
 	if err != nil {
-		return s.readError(err)
+		return s.wrapReadError(err)
 	}
 	if written && defences.TornOrDamaged {
 		return badHead
@@ -233,7 +233,7 @@ func (r *replayer) replayGroups(s *segmentFile) (endOfValidData, error) {
 	for {
 		g, ok, err := s.verifyGroup(s.number, s.salt, off)
 		if err != nil {
-			return endOfValidData{}, s.readError(err)
+			return endOfValidData{}, s.wrapReadError(err)
 		}
 		if !ok {
 			return endOfValidData{off, base.Corrupt(s.name, off, "a log group", "bytes that do not verify")}, nil
@@ -285,7 +285,7 @@ func (r *replayer) checkSegmentEnd(s *segmentFile, end endOfValidData, required 
 	}
 	wasDurable, err := s.isRecordedAsSynced(s.number, s.salt, end.off, missing)
 	if err != nil {
-		return s.readError(err)
+		return s.wrapReadError(err)
 	}
 	if wasDurable && defences.TornOrDamaged {
 		return end.damage
@@ -303,7 +303,7 @@ func (r *replayer) noteTruncation(s *segmentFile, off int64) error {
 	}
 	cut, err := s.mayHaveTruncatedGroup(s.salt, off)
 	if err != nil {
-		return s.readError(err)
+		return s.wrapReadError(err)
 	}
 	if cut {
 		r.truncationErr = base.Corrupt(s.name, off,
@@ -332,7 +332,7 @@ func (r *replayer) checkSegmentContinuesLog(g groupHeader, name string, off int6
 		return base.Corrupt(name, off,
 			fmt.Sprintf("group %d", r.last.Sequence+1), fmt.Sprintf("group %d after offset %d", g.sequence, g.previous))
 	}
-	r.waiting = slices.DeleteFunc(r.waiting, func(s groupRange) bool { return s.first > before.Sequence })
+	r.waiting = slices.DeleteFunc(r.waiting, func(s commitGroupRange) bool { return s.first > before.Sequence })
 	if n := len(r.waiting); n > 0 {
 		r.waiting[n-1].last = before.Sequence
 	}
@@ -364,7 +364,7 @@ func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 	if n := len(r.waiting); n > 0 && r.waiting[n-1].segment == segment {
 		r.waiting[n-1].last = g.sequence
 	} else {
-		r.waiting = append(r.waiting, groupRange{segment: segment, salt: g.salt, off: off, first: g.sequence, last: g.sequence})
+		r.waiting = append(r.waiting, commitGroupRange{segment: segment, salt: g.salt, off: off, first: g.sequence, last: g.sequence})
 	}
 	if invariants.Enabled {
 		r.maxSynced = max(r.maxSynced, g.synced)
@@ -381,7 +381,7 @@ func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 func (r *replayer) visitGroupsUpTo(sequence uint64) error {
 	for r.delivered.Sequence < sequence {
 		s := &r.waiting[0]
-		if err := r.rereader.readNextGroup(s, r.deliver); err != nil {
+		if err := r.rereader.readNextGroup(s, r.passToVisitor); err != nil {
 			return err
 		}
 		r.out.Groups++
@@ -393,7 +393,7 @@ func (r *replayer) visitGroupsUpTo(sequence uint64) error {
 	return nil
 }
 
-func (r *replayer) deliver(segment uint64, off int64, records []byte) error {
+func (r *replayer) passToVisitor(segment uint64, off int64, records []byte) error {
 	r.out.Bytes += uint64(len(records))
 	err := r.visit(segment, off, records)
 	r.visitFailed = err != nil

@@ -257,14 +257,14 @@ func TestForgedGroup(t *testing.T) {
 		}
 		w := NewWriter(o, Position{}, nil, nil)
 		require.NoError(t, w.Rotate(group1("")))
-		at := w.Bytes() + GroupHeaderBytes
+		at := w.CurrentSegmentBytes() + GroupHeaderBytes
 		require.NoError(t, w.Write(group1(forged(1, 77, at))))
 		require.NoError(t, w.Sync())
-		require.NoError(t, fs.Corrupt("log/"+base.LogName(1), w.Bytes()-2*GroupHeaderBytes, 1))
+		require.NoError(t, fs.Corrupt("log/"+base.LogName(1), w.CurrentSegmentBytes()-2*GroupHeaderBytes, 1))
 		judge("in a torn group", 1, 1)
 
 		// Segment 3 takes the file of segment 1.
-		at = w.Bytes() + GroupHeaderBytes
+		at = w.CurrentSegmentBytes() + GroupHeaderBytes
 		require.NoError(t, w.Write(group1(forged(3, 77, at))))
 		require.NoError(t, w.Rotate(group1("")))
 		w.ReleaseSegmentsBefore(2)
@@ -315,7 +315,7 @@ func TestCutRecycling(t *testing.T) {
 	w := NewWriter(writerOptions(fs, &next), Position{}, nil, nil)
 	require.NoError(t, w.Rotate(group1("")))
 	for range 5 {
-		require.NoError(t, w.Write(group1(forged(3, 7, w.Bytes()+GroupHeaderBytes))))
+		require.NoError(t, w.Write(group1(forged(3, 7, w.CurrentSegmentBytes()+GroupHeaderBytes))))
 	}
 	require.NoError(t, w.Rotate(group1("")))
 	w.ReleaseSegmentsBefore(2)

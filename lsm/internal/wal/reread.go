@@ -14,8 +14,8 @@ import (
 // that can be a whole segment later. To limit memory use, Replay keeps only the positions of the waiting groups and
 // reads them a second time.
 
-// A groupRange is a run of consecutive valid commit groups in one segment.
-type groupRange struct {
+// A commitGroupRange is a run of consecutive valid commit groups in one segment.
+type commitGroupRange struct {
 	segment, salt uint64
 	off           int64  // offset of the first group
 	first, last   uint64 // sequence numbers, inclusive
@@ -23,7 +23,7 @@ type groupRange struct {
 
 // start returns the log position at which the unread part of s begins. It is valid only after readNextGroup has
 // read from s.
-func (s *groupRange) start() Position {
+func (s *commitGroupRange) start() Position {
 	return Position{Segment: s.segment, Sequence: s.first - 1, End: s.off}
 }
 
@@ -36,7 +36,7 @@ type UnsyncedTail struct {
 
 	fs     vfs.FS
 	dir    string
-	ranges []groupRange
+	ranges []commitGroupRange
 }
 
 // AppendRecords reads the records, and appends them to dst.
@@ -45,7 +45,7 @@ func (t UnsyncedTail) AppendRecords(dst []byte) ([]byte, error) {
 		return dst, nil
 	}
 	dst = slices.Grow(dst, int(t.Bytes))
-	r := rereader{fs: t.fs, dir: t.dir}
+	r := commitGroupRereader{fs: t.fs, dir: t.dir}
 	defer r.close()
 	collect := func(_ uint64, _ int64, records []byte) error {
 		dst = append(dst, records...)
@@ -61,14 +61,14 @@ func (t UnsyncedTail) AppendRecords(dst []byte) ([]byte, error) {
 	return dst, nil
 }
 
-// A rereader reads already verified commit groups a second time. It keeps one segment open at a time.
-type rereader struct {
+// A commitGroupRereader reads already verified commit groups a second time. It keeps one segment open at a time.
+type commitGroupRereader struct {
 	fs   vfs.FS
 	dir  string
 	file *segmentFile // nil if none is open
 }
 
-func (r *rereader) close() {
+func (r *commitGroupRereader) close() {
 	if r.file != nil {
 		r.file.f.Close()
 		r.file = nil
@@ -76,7 +76,7 @@ func (r *rereader) close() {
 }
 
 // readNextGroup passes the records of the first commit group of s to visit and removes that group from s.
-func (r *rereader) readNextGroup(s *groupRange, visit Visitor) error {
+func (r *commitGroupRereader) readNextGroup(s *commitGroupRange, visit Visitor) error {
 	if r.file == nil || r.file.number != s.segment {
 		r.close()
 		file, err := openSegment(r.fs, r.dir, s.segment)
@@ -104,7 +104,7 @@ func openSegment(fs vfs.FS, dir string, number uint64) (*segmentFile, error) {
 	s.readWindow, err = newReadWindow(f)
 	if err != nil {
 		f.Close()
-		return nil, s.readError(err)
+		return nil, s.wrapReadError(err)
 	}
 	return s, nil
 }
@@ -119,7 +119,7 @@ func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64,
 	}
 	h, ok, err := s.readGroupHeader(s.number, salt, off)
 	if err != nil {
-		return 0, s.readError(err)
+		return 0, s.wrapReadError(err)
 	}
 	if !ok {
 		return 0, changed()
@@ -128,7 +128,7 @@ func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64,
 	for at, end := off+GroupHeaderBytes, off+h.bytes(); ; {
 		b, err := s.bytes(at, min(windowBytes, end-at))
 		if err != nil {
-			return 0, s.readError(err)
+			return 0, s.wrapReadError(err)
 		}
 		h.sum = base.ExtendChecksum(h.sum, b)
 		records = append(records, b...)

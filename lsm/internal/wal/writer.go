@@ -124,8 +124,8 @@ func NewWriter(o WriterOptions, at Position, live, idle []uint64) *Writer {
 // Segment returns the file number of the current segment.
 func (w *Writer) Segment() uint64 { return w.number }
 
-// Bytes returns the number of bytes used in the current segment.
-func (w *Writer) Bytes() int64 { return w.off }
+// CurrentSegmentBytes returns the number of bytes used in the current segment.
+func (w *Writer) CurrentSegmentBytes() int64 { return w.off }
 
 // Err returns the permanent error that stopped the Writer, or nil.
 func (w *Writer) Err() error { return w.err }
@@ -552,10 +552,10 @@ func (w *Writer) RemovePreparedSegment() error {
 	return nil
 }
 
-// RetireSegments prevents all existing segment files from being recycled, because a recycled file keeps its old
+// StopRecyclingOldSegments prevents all existing segment files from being recycled, because a recycled file keeps its old
 // records until they are overwritten. It returns a file number: segments with that number or a higher one hold only
-// records written after the call. RetireSegments may be called by any goroutine.
-func (w *Writer) RetireSegments() (first uint64, err error) {
+// records written after the call. StopRecyclingOldSegments may be called by any goroutine.
+func (w *Writer) StopRecyclingOldSegments() (first uint64, err error) {
 	w.createSem <- struct{}{}
 	first = w.o.Number()
 	w.retiredBelow = first

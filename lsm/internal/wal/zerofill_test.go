@@ -28,14 +28,14 @@ func TestZerosStayAhead(t *testing.T) {
 	var w *Writer
 	w = aheadWriter(t, vfs.Faulty(disk, func(op vfs.Op) error {
 		if w != nil && op.Kind == vfs.OpWrite {
-			require.GreaterOrEqual(t, op.Off, w.Bytes())
+			require.GreaterOrEqual(t, op.Off, w.CurrentSegmentBytes())
 		}
 		return nil
 	}), "log", aheadBytes+pageBytes+100)
 	want := []string{""}
-	for i := int64(0); w.Bytes() < 2*aheadBytes; i++ {
-		end := roundDownToPage(w.Bytes()+GroupHeaderBytes+pageBytes) + (1+i%2)*pageBytes + i%3 - 1
-		p := strings.Repeat("v", int(end-w.Bytes()-GroupHeaderBytes))
+	for i := int64(0); w.CurrentSegmentBytes() < 2*aheadBytes; i++ {
+		end := roundDownToPage(w.CurrentSegmentBytes()+GroupHeaderBytes+pageBytes) + (1+i%2)*pageBytes + i%3 - 1
+		p := strings.Repeat("v", int(end-w.CurrentSegmentBytes()-GroupHeaderBytes))
 		require.NoError(t, w.Write(group1(p)))
 		size, err := w.file.Size()
 		require.NoError(t, err)
@@ -99,7 +99,7 @@ func TestGroupsOnARealDisk(t *testing.T) {
 	dir := t.TempDir()
 	w := aheadWriter(t, vfs.OS, dir, 2*aheadBytes+100)
 	want := []string{""}
-	for i := 0; w.Bytes() < w.o.SegmentBytes+2*pageBytes; i++ {
+	for i := 0; w.CurrentSegmentBytes() < w.o.SegmentBytes+2*pageBytes; i++ {
 		n := i * 997 % (2 * pageBytes)
 		if i == 10 {
 			n = aheadBytes
@@ -109,7 +109,7 @@ func TestGroupsOnARealDisk(t *testing.T) {
 		require.NoError(t, w.Sync())
 		size, err := w.file.Size()
 		require.NoError(t, err)
-		require.Equal(t, max(w.o.SegmentBytes, w.Bytes()), size)
+		require.Equal(t, max(w.o.SegmentBytes, w.CurrentSegmentBytes()), size)
 	}
 	var got []string
 	_, err := Replay(vfs.OS, dir, ExpectedBounds{From: 1}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {

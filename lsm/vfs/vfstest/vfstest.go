@@ -23,7 +23,7 @@ func Run(t *testing.T, open func(t testing.TB) vfs.FS) {
 		test func(*suite)
 	}{
 		{"Create", (*suite).testCreate},
-		{"Missing", (*suite).testMissing},
+		{"Missing", (*suite).testMissingFile},
 		{"ReadWrite", (*suite).testReadWrite},
 		{"ReadOnly", (*suite).testReadOnly},
 		{"Holes", (*suite).testHoles},
@@ -34,13 +34,13 @@ func Run(t *testing.T, open func(t testing.TB) vfs.FS) {
 		{"RemoveOpen", (*suite).testRemoveOpen},
 		{"Rename", (*suite).testRename},
 		{"RenameOver", (*suite).testRenameOver},
-		{"RenameAcross", (*suite).testRenameAcross},
+		{"RenameAcross", (*suite).testRenameAcrossDirs},
 		{"Link", (*suite).testLink},
 		{"Directories", (*suite).testDirectories},
 		{"List", (*suite).testList},
 		{"Sync", (*suite).testSync},
 		{"Lock", (*suite).testLock},
-		{"Free", (*suite).testFree},
+		{"Free", (*suite).testFreeSpace},
 		{"Closed", (*suite).testClosed},
 		{"Handles", (*suite).testHandles},
 		{"Concurrent", (*suite).testConcurrent},
@@ -134,7 +134,7 @@ func (s *suite) testCreate() {
 	s.Error(err)
 }
 
-func (s *suite) testMissing() {
+func (s *suite) testMissingFile() {
 	name := s.path("none")
 	for op, do := range map[string]func() error{
 		"open":            func() error { _, err := s.fs.Open(name); return err },
@@ -313,7 +313,7 @@ func (s *suite) testRenameOver() {
 	s.wantFile("b", "new")
 }
 
-func (s *suite) testRenameAcross() {
+func (s *suite) testRenameAcrossDirs() {
 	s.NoError(s.fs.MkdirAll(s.path("d")))
 	s.NoError(s.fs.MkdirAll(s.path("e/f")))
 	s.writeFile("d/a", "x")
@@ -404,7 +404,7 @@ func (s *suite) testLock() {
 	s.NoError(again.Close())
 }
 
-func (s *suite) testFree() {
+func (s *suite) testFreeSpace() {
 	n, err := s.fs.Free(s.dir)
 	s.NoError(err)
 	s.Positive(n)

@@ -92,7 +92,7 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]rawFields, error) 
 	if f["group"] == "" {
 		delete(f, "group")
 	}
-	if t.err == io.EOF && l.columns[min(len(cells), len(l.columns))-1] == "encoding" && f.isMissingPercentMarker() {
+	if t.err == io.EOF && l.columns[min(len(cells), len(l.columns))-1] == "encoding" && f.hasUndeclaredPercentEncoding() {
 		return nil, errTruncatedRow
 	}
 	if t.err == io.EOF && f.hasTruncatedContent() {
@@ -101,7 +101,7 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]rawFields, error) 
 	return []rawFields{f}, nil
 }
 
-func sameName(a, b string) bool { return normalizeName(a) == normalizeName(b) }
+func sameName(a, b string) bool { return normalizeFieldName(a) == normalizeFieldName(b) }
 
 // isHeaderRow reports whether every cell names a distinct record field, including the key and the value.
 func isHeaderRow(cells []string, o *Options) bool {
@@ -113,9 +113,9 @@ func isHeaderRow(cells []string, o *Options) bool {
 	return names[0] != "" && slices.Contains(names, "key") && slices.Contains(names, "value") && len(slices.Compact(names)) == len(cells)
 }
 
-// isMissingPercentMarker reports whether a row looks percent-encoded although its "encoding" cell is empty. At the
+// hasUndeclaredPercentEncoding reports whether a row looks percent-encoded although its "encoding" cell is empty. At the
 // end of a file, this suggests that the word "percent" was cut off.
-func (f rawFields) isMissingPercentMarker() bool {
+func (f rawFields) hasUndeclaredPercentEncoding() bool {
 	group, badGroup := url.PathUnescape(f["group"])
 	key, badKey := url.PathUnescape(f["key"])
 	value, badValue := url.PathUnescape(f["value"])

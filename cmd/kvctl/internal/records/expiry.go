@@ -49,9 +49,9 @@ var expiryFieldNames = func() map[string]string {
 // expiryFieldForName returns the expiry field that a normalized name such as "expiresat" refers to, or "".
 func expiryFieldForName(name string) string { return expiryFieldNames[wordSeparators.Replace(name)] }
 
-// isForeignExpiry reports whether field is another program's name for an expiry. Such a field may mean something else
+// isThirdPartyExpiryField reports whether field is another program's name for an expiry. Such a field may mean something else
 // in a given file, so an invalid value causes only a warning.
-func isForeignExpiry(field string) bool {
+func isThirdPartyExpiryField(field string) bool {
 	return field != "expires" && field != "ttl" && expiryFieldForName(field) != ""
 }
 
@@ -68,14 +68,14 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 			r.scanner.warn(fmt.Sprintf("the %s is left out where %s is given too", field.name, used))
 			continue
 		}
-		if isForeignExpiry(field.name) && lacksZone(text) {
+		if isThirdPartyExpiryField(field.name) && lacksZone(text) {
 			// SQL databases write such times. An expiry that is some hours off is better than none.
 			r.scanner.warn(fmt.Sprintf("the field %q has no time zone, so UTC is assumed", field.name))
 			text += "Z"
 		}
 		expires, ttl, err := field.parse(text)
 		switch {
-		case err != nil && !isForeignExpiry(field.name):
+		case err != nil && !isThirdPartyExpiryField(field.name):
 			return err
 		case err != nil:
 			r.scanner.warn(fmt.Sprintf("the field %q is left out (an expiry must be a time with its zone, or a Unix time)", field.name))
@@ -83,7 +83,7 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 		case expires.IsZero() && ttl == 0:
 			r.scanner.warn(fmt.Sprintf("a %s of 0 is left out, so the record does not expire by it", field.name))
 			continue
-		case isForeignExpiry(field.name):
+		case isThirdPartyExpiryField(field.name):
 			r.reportAssumptionOnce("the field " + field.name + " is read as the record's expiry")
 		case field.name == "ttl" && expires.Unix() > 0:
 			r.reportAssumptionOnce("the ttl is read as the time at which the record expires; a number of over 20 years is a Unix time")
@@ -102,7 +102,7 @@ func (e expiryField) parse(text string) (expires time.Time, ttl time.Duration, e
 	switch {
 	case isNumber && n == 0:
 		return expires, 0, nil
-	case isNumber && n == -2, isNumber && n < 0 && e.unit != 0 && isForeignExpiry(e.name):
+	case isNumber && n == -2, isNumber && n < 0 && e.unit != 0 && isThirdPartyExpiryField(e.name):
 		// For a key that has already expired, Redis reports -2, and other programs report a negative lifetime.
 		return time.Unix(0, 0), 0, nil
 	case isNumber && e.unit == time.Millisecond && n <= float64(maxLifetime.Milliseconds()):

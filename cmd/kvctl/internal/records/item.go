@@ -50,7 +50,7 @@ func (it printedItem) toRecords(f rawFields) (all []rawFields, err error) {
 	if it.isAbsent() {
 		return nil, errAbsent
 	}
-	if it.isMergedValue() {
+	if it.isMergeOfSiblings() {
 		return []rawFields{f}, nil
 	}
 	for _, sibling := range slices.Backward(it.Siblings) {
@@ -63,9 +63,9 @@ func (it printedItem) toRecords(f rawFields) (all []rawFields, err error) {
 				one[name] = text
 			}
 		}
-		err = one.setJSON("value", sibling.Value)
+		err = one.setFieldFromJSON("value", sibling.Value)
 		if err == nil && sibling.Expires != nil {
-			err = one.setJSON("expires", sibling.Expires)
+			err = one.setFieldFromJSON("expires", sibling.Expires)
 		}
 		if err != nil {
 			return nil, err
@@ -78,9 +78,9 @@ func (it printedItem) toRecords(f rawFields) (all []rawFields, err error) {
 	return all, nil
 }
 
-// isMergedValue reports whether the item's value represents all its siblings, either as their merged CRDT state or
+// isMergeOfSiblings reports whether the item's value represents all its siblings, either as their merged CRDT state or
 // as the result of a merge function.
-func (it printedItem) isMergedValue() bool {
+func (it printedItem) isMergeOfSiblings() bool {
 	if it.Kind != "" {
 		return !slices.ContainsFunc(it.Siblings, func(s printedItem) bool { return s.Kind == "" && string(s.Value) != `""` })
 	}

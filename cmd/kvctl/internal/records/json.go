@@ -123,7 +123,7 @@ func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 		field := r.options.fieldForName(name.(string))
 		switch {
 		case field != "":
-		case r.options.ValueField == wholeObject && expiryFieldForName(normalizeName(name.(string))) != "":
+		case r.options.ValueField == wholeObject && expiryFieldForName(normalizeFieldName(name.(string))) != "":
 			f[ignoredExpiryField] = ""
 		case printed != nil && name == "group":
 			field = "group"
@@ -131,7 +131,7 @@ func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 		case string(raw) != "null" && r.options.ValueField != wholeObject:
 			r.scanner.warn(fmt.Sprintf("the field %.40q is left out%s", name, adviceForIgnoredFields(name.(string))))
 		}
-		if err := f.setJSON(field, raw); err != nil {
+		if err := f.setFieldFromJSON(field, raw); err != nil {
 			return nil, err
 		}
 	}
@@ -145,9 +145,9 @@ func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 	return []rawFields{f}, nil
 }
 
-// setJSON sets a field from a JSON value. Strings and {"base64": ...} objects yield their content. Any other value
+// setFieldFromJSON sets a field from a JSON value. Strings and {"base64": ...} objects yield their content. Any other value
 // is stored as JSON text.
-func (f rawFields) setJSON(name string, raw []byte) error {
+func (f rawFields) setFieldFromJSON(name string, raw []byte) error {
 	switch _, twice := f[name]; {
 	case name == "", name != "value" && string(raw) == "null":
 	case twice:
@@ -163,10 +163,10 @@ func (f rawFields) setJSON(name string, raw []byte) error {
 		text := compactJSON(raw)
 		allowsBase64 := name == "group" || name == "key" || name == "value"
 		if rest, ok := strings.CutPrefix(text, `{"base64":"`); ok && strings.Count(rest, `"`) == 1 && allowsBase64 {
-			return f.setJSON(name+"_base64", []byte(`"`+strings.TrimSuffix(rest, "}")))
+			return f.setFieldFromJSON(name+"_base64", []byte(`"`+strings.TrimSuffix(rest, "}")))
 		}
 		f[name] = text
-		allowsAnyJSON := name == "type" || slices.Contains(contentFields, name) || isForeignExpiry(name)
+		allowsAnyJSON := name == "type" || slices.Contains(contentFields, name) || isThirdPartyExpiryField(name)
 		if !allowsAnyJSON && strings.IndexByte("{[tf", raw[0]) >= 0 {
 			return fmt.Errorf("the %s is neither a string nor a number", name)
 		}

@@ -58,11 +58,11 @@ const groupField = "key_group"
 
 // fieldForName returns the record field that a name in the file refers to, or "".
 func (o *Options) fieldForName(name string) string {
-	key := cmp.Or(normalizeName(o.KeyField), "key")
-	switch name = normalizeName(name); name {
+	key := cmp.Or(normalizeFieldName(o.KeyField), "key")
+	switch name = normalizeFieldName(name); name {
 	case key:
 		return "key"
-	case cmp.Or(normalizeName(o.ValueField), "value"):
+	case cmp.Or(normalizeFieldName(o.ValueField), "value"):
 		return "value"
 	case groupField:
 		if key == "key" {
@@ -84,8 +84,8 @@ func (o *Options) fieldForName(name string) string {
 	return ""
 }
 
-// normalizeName lower-cases a name and joins its words with underscores, so " Key Group" becomes "key_group".
-func normalizeName(name string) string {
+// normalizeFieldName lower-cases a name and joins its words with underscores, so " Key Group" becomes "key_group".
+func normalizeFieldName(name string) string {
 	return strings.Join(strings.Fields(strings.ToLower(name)), "_")
 }
 

@@ -63,7 +63,7 @@ func (r *Reader) setValue(rec *Record, f rawFields) error {
 		rec.Value = content
 		return nil
 	}
-	rec.Value, err = encodeContent(kind, strings.TrimSpace(content))
+	rec.Value, err = encodeJSONAsCRDT(kind, strings.TrimSpace(content))
 	if err != nil {
 		return err
 	}
@@ -88,10 +88,10 @@ func (r *Reader) setValue(rec *Record, f rawFields) error {
 // IsEncodedState is like crdt.Encoded, but does not copy a long value.
 func IsEncodedState(value string) bool { return crdt.Encoded([]byte(value[:min(len(value), 16)])) }
 
-// encodeContent converts JSON to an encoded CRDT of the given kind: an integer to a counter, an array to a set, or
+// encodeJSONAsCRDT converts JSON to an encoded CRDT of the given kind: an integer to a counter, an array to a set, or
 // an object to a map. It returns "" if the kind is unknown or does not match the JSON, because a file may use the
 // field "type" for its own purposes.
-func encodeContent(kind, content string) (string, error) {
+func encodeJSONAsCRDT(kind, content string) (string, error) {
 	isArray := strings.HasPrefix(content, "[")
 	isObject := strings.HasPrefix(content, "{")
 	switch kind {
@@ -187,7 +187,7 @@ func forEachJSONElement(text string, visit func(name string, raw []byte) error) 
 // decodeJSONElement decodes a set member or a field's value by the same rules as a record's value.
 func decodeJSONElement(raw []byte) (string, error) {
 	f := rawFields{}
-	if err := f.setJSON("value", raw); err != nil {
+	if err := f.setFieldFromJSON("value", raw); err != nil {
 		return "", err
 	}
 	return f.decodeField("value")

@@ -41,19 +41,19 @@ type Object struct {
 	Content json.RawMessage `json:"content,omitempty"`
 }
 
-// Object returns the record's JSON form.
-func (r Record) Object() Object {
-	o := Object{Key: Bytes(r.Key), Value: Bytes(r.Value), Expires: r.Expires.UTC()}
+// JSONObject returns the record's JSON form.
+func (r Record) JSONObject() Object {
+	o := Object{Key: TextOrBase64(r.Key), Value: TextOrBase64(r.Value), Expires: r.Expires.UTC()}
 	if group, name, ok := kvstore.SplitKey(r.Key); ok {
-		o.Group = Bytes(string(group))
-		o.Key = Bytes(name)
+		o.Group = TextOrBase64(string(group))
+		o.Key = TextOrBase64(name)
 	}
 	return o
 }
 
-// fileObject returns the JSON form used in exported files, which store the group under groupField.
-func (r Record) fileObject() Object {
-	o := r.Object()
+// jsonObjectForExport returns the JSON form used in exported files, which store the group under groupField.
+func (r Record) jsonObjectForExport() Object {
+	o := r.JSONObject()
 	o.KeyGroup = o.Group
 	o.Group = nil
 	kind, content := describeValue(r.Value, JSONL)
@@ -62,9 +62,9 @@ func (r Record) fileObject() Object {
 	return o
 }
 
-// Bytes returns the JSON value for s: a string if s is text, and {"base64": "..."} otherwise, like the HTTP
+// TextOrBase64 returns the JSON value for s: a string if s is text, and {"base64": "..."} otherwise, like the HTTP
 // gateway.
-func Bytes(s string) any {
+func TextOrBase64(s string) any {
 	if utf8.ValidString(s) && !strings.ContainsFunc(s, isControl) {
 		return s
 	}
@@ -76,7 +76,7 @@ func Bytes(s string) any {
 type Text string
 
 // MarshalJSON implements json.Marshaler.
-func (t Text) MarshalJSON() ([]byte, error) { return marshalJSON(Bytes(string(t))) }
+func (t Text) MarshalJSON() ([]byte, error) { return marshalJSON(TextOrBase64(string(t))) }
 
 // marshalJSON is like json.Marshal, but does not escape HTML.
 func marshalJSON(v any) ([]byte, error) {
@@ -143,7 +143,7 @@ func (w *Writer) Write(r Record) error {
 		}
 		kind, content := describeValue(r.Value, CSV)
 		w.writeRow(cells[0], cells[1], cells[2], expires, encoding, kind, content)
-	} else if err := w.json.Encode(r.fileObject()); err != nil {
+	} else if err := w.json.Encode(r.jsonObjectForExport()); err != nil {
 		return err
 	}
 	if w.buffer.Len() < bufferBytes {

@@ -64,7 +64,7 @@ func (r *reader) readKeys(ctx context.Context, names []string) error {
 		}
 	}
 	for attempt := 0; attempt < maxAttempts && len(keys) > 0; attempt++ {
-		if err := r.readOnce(ctx, keys); err != nil {
+		if err := r.tryReadKeys(ctx, keys); err != nil {
 			return err
 		}
 		keys = r.retry
@@ -77,7 +77,7 @@ func (r *reader) readKeys(ctx context.Context, names []string) error {
 	return nil
 }
 
-func (r *reader) readOnce(ctx context.Context, keys []key) error {
+func (r *reader) tryReadKeys(ctx context.Context, keys []key) error {
 	keys, err := r.readTypes(ctx, keys)
 	if err == nil {
 		keys, err = r.readLengths(ctx, keys)
@@ -156,8 +156,8 @@ func (r *reader) readLengths(ctx context.Context, keys []key) ([]key, error) {
 // would exceed limits.ValueBytes once encoded for kvstore.
 func (r *reader) maxReplyBytes() int { return 2 * r.limits.ValueBytes }
 
-// A valueRead holds the commands that read one key.
-type valueRead struct {
+// A keyReadCommands holds the commands that read one key.
+type keyReadCommands struct {
 	value redis.Cmder
 	// collection receives the reply if the value is a set or hash.
 	collection cappedReply
@@ -166,7 +166,7 @@ type valueRead struct {
 
 func (r *reader) readValues(ctx context.Context, keys []key) error {
 	pipe := r.redis.Pipeline()
-	reads := make([]valueRead, len(keys))
+	reads := make([]keyReadCommands, len(keys))
 	for i, k := range keys {
 		read := &reads[i]
 		if k.kind == "string" {
@@ -185,7 +185,7 @@ func (r *reader) readValues(ctx context.Context, keys []key) error {
 		return err
 	}
 	for i, k := range keys {
-		err := r.convert(ctx, k, &reads[i], sent)
+		err := r.appendResultFromReplies(ctx, k, &reads[i], sent)
 		if err := r.handleError(k, err); err != nil {
 			return err
 		}
@@ -193,10 +193,10 @@ func (r *reader) readValues(ctx context.Context, keys []key) error {
 	return nil
 }
 
-// convert turns the replies for k into a record or a refusal, and appends that to r.results. If the value needs
+// appendResultFromReplies turns the replies for k into a record or a refusal, and appends that to r.results. If the value needs
 // more memory than was reserved, it adds k to r.retry instead. The TTL counts from sent, the time of the request.
 // convert returns any error from Redis.
-func (r *reader) convert(ctx context.Context, k key, read *valueRead, sent time.Time) error {
+func (r *reader) appendResultFromReplies(ctx context.Context, k key, read *keyReadCommands, sent time.Time) error {
 	const ttlOfMissingKey = -2
 	err := cmp.Or(read.value.Err(), read.ttl.Err())
 	if err != nil || read.ttl.Val() == ttlOfMissingKey {

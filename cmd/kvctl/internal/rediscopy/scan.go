@@ -115,8 +115,8 @@ func primaries(ctx context.Context, client redis.UniversalClient) (nodes []*redi
 	return nodes, err
 }
 
-// Omissions describes the data that Records does not see. It returns nothing if the server forbids INFO.
-func (c *Client) Omissions(ctx context.Context) (notes []string) {
+// DescribeSkippedData describes the data that Records does not see. It returns nothing if the server forbids INFO.
+func (c *Client) DescribeSkippedData(ctx context.Context) (notes []string) {
 	// Ignore the error, because Client.Records makes the same call and reports its failure.
 	nodes, _ := primaries(ctx, c.redis)
 	for _, node := range nodes {

@@ -24,10 +24,10 @@ var (
 var unsupportedGlobals = strings.Fields("__redis__err__handler cmsgpack collectgarbage coroutine gcinfo " +
 	"getfenv load loadstring newproxy os setfenv struct")
 
-// withUnsupported returns a copy of n with stubs for the named functions, which only Redis implements. Calling a
+// withUnsupportedStubs returns a copy of n with stubs for the named functions, which only Redis implements. Calling a
 // stub aborts the script. With a nil function or a catchable error, the script could silently behave differently
 // than in Redis.
-func (n nativeFunctions) withUnsupported(table, names string) nativeFunctions {
+func (n nativeFunctions) withUnsupportedStubs(table, names string) nativeFunctions {
 	all := maps.Clone(n)
 	for name := range strings.FieldsSeq(names) {
 		all[name] = func(f *frame) []any {
@@ -42,18 +42,18 @@ func init() {
 	r := &interpreter{ctx: context.Background(), lastID: 1 << 31}
 	nextFunction = &function{native: luaNext, id: r.newID()}
 	ipairsIterator = &function{native: ipairsNext, id: r.newID()}
-	texts := r.newLibraryTable(stringFunctions.withUnsupported("string", "dump"), nil)
+	texts := r.newLibraryTable(stringFunctions.withUnsupportedStubs("string", "dump"), nil)
 	stringMetatable = r.newLibraryTable(nil, map[string]any{"__index": texts})
 	sharedGlobals = r.newLibraryTable(basicFunctions, map[string]any{
 		"_VERSION": "Lua 5.1",
 		"bit":      r.newLibraryTable(bitFunctions, nil),
-		"cjson": r.newLibraryTable(jsonFunctions.withUnsupported("cjson", jsonSettings),
+		"cjson": r.newLibraryTable(jsonFunctions.withUnsupportedStubs("cjson", jsonSettings),
 			map[string]any{"null": null{}, "_NAME": "cjson", "_VERSION": "2.1.0"}),
 		"math": r.newLibraryTable(mathFunctions, map[string]any{"pi": math.Pi, "huge": math.Inf(1)}),
-		"redis": r.newLibraryTable(redisFunctions.withUnsupported("redis", "acl_check_cmd breakpoint debug set_repl setresp"),
+		"redis": r.newLibraryTable(redisFunctions.withUnsupportedStubs("redis", "acl_check_cmd breakpoint debug set_repl setresp"),
 			redisConstants),
 		"string": texts,
-		"table":  r.newLibraryTable(tableFunctions.withUnsupported("table", "setn"), nil),
+		"table":  r.newLibraryTable(tableFunctions.withUnsupportedStubs("table", "setn"), nil),
 	})
 	sharedGlobals.meta = r.newLibraryTable(nativeFunctions{"__index": raiseMissingGlobal}, nil)
 }
@@ -215,7 +215,7 @@ func luaNext(f *frame) []any {
 
 func ipairsNext(f *frame) []any {
 	i := f.intArg(2) + 1
-	if v := f.getInt(f.tableArg(1), i); v != nil {
+	if v := f.rawGetIndex(f.tableArg(1), i); v != nil {
 		return results(float64(i), v)
 	}
 	return nil
@@ -248,7 +248,7 @@ func luaUnpack(f *frame) []any {
 	f.chargeSteps(int(n))
 	all := make([]any, n)
 	for i := range all {
-		all[i] = f.getInt(t, first+i)
+		all[i] = f.rawGetIndex(t, first+i)
 	}
 	return all
 }

@@ -35,10 +35,10 @@ type expression struct {
 	endsInFirstZero bool
 }
 
-// reloadOperand returns an operand's value at the time when its operator is applied. Lua reads a local variable
+// currentValueOr returns an operand's value at the time when its operator is applied. Lua reads a local variable
 // only then, so a + f() sees a value that f assigns to a. If the operand is not a local variable, v is nil and the
 // result is the value that was evaluated earlier.
-func (v *variable) reloadOperand(f *frame, earlier any) any {
+func (v *variable) currentValueOr(f *frame, earlier any) any {
 	if v == nil {
 		return earlier
 	}
@@ -60,9 +60,9 @@ func (c *compiler) newCompoundExpression(value func(*frame) any, parts ...expres
 	return e
 }
 
-// internZeroConstant mimics Lua's constant table, in which 0 and -0 share one entry per function. Call it once e
+// unifySignOfZeroConstant mimics Lua's constant table, in which 0 and -0 share one entry per function. Call it once e
 // can no longer be folded into a larger constant.
-func (c *compiler) internZeroConstant(e expression) expression {
+func (c *compiler) unifySignOfZeroConstant(e expression) expression {
 	if e.literal != 0.0 {
 		return e
 	}
@@ -85,7 +85,7 @@ func (c *compiler) asCondition(e expression) expression {
 }
 
 func (c *compiler) compileExpression() expression {
-	return c.internZeroConstant(c.compileSubexpression(0))
+	return c.unifySignOfZeroConstant(c.compileSubexpression(0))
 }
 
 func (c *compiler) compileExpressionList() (all []expression) {
@@ -149,12 +149,12 @@ func (c *compiler) compileSubexpression(limit int) (e expression) {
 	for priorities[c.token.kind][0] > limit {
 		switch op := c.advance().kind; op {
 		case "..":
-			e = c.compileConcatenation(c.internZeroConstant(e))
+			e = c.compileConcatenation(c.unifySignOfZeroConstant(e))
 		case "and", "or":
 			e = c.compileLogical(op, e)
 		default:
 			if arithmetic[op] == nil {
-				e = c.internZeroConstant(e)
+				e = c.unifySignOfZeroConstant(e)
 			}
 			e = c.compileBinary(op, e, c.compileSubexpression(priorities[op][1]))
 		}
@@ -188,11 +188,11 @@ func (c *compiler) compileUnary(op string, e expression) expression {
 func (c *compiler) compileLogical(op string, a expression) expression {
 	decisive := op == "or"
 	if decisive {
-		a = c.internZeroConstant(a)
+		a = c.unifySignOfZeroConstant(a)
 	} else {
 		a = c.asCondition(a)
 	}
-	b := c.internZeroConstant(c.compileSubexpression(priorities[op][1]))
+	b := c.unifySignOfZeroConstant(c.compileSubexpression(priorities[op][1]))
 	left := a.value
 	right := b.value
 	e := c.newCompoundExpression(func(f *frame) any {
@@ -228,15 +228,15 @@ func (c *compiler) compileBinary(op string, a, b expression) expression {
 func (c *compiler) newBinaryExpression(a, b expression, apply func(r *interpreter, x, y any) any) expression {
 	// Intern the right operand first, as Lua does. If the operands are 0 and -0, the one that is interned first
 	// determines the sign of both.
-	right := c.internZeroConstant(b).value
-	left := c.internZeroConstant(a).value
+	right := c.unifySignOfZeroConstant(b).value
+	left := c.unifySignOfZeroConstant(a).value
 	local := a.local
 	line := c.lastLine
 	return c.newCompoundExpression(func(f *frame) any {
 		x := left(f)
 		y := right(f)
 		f.chargeStepAt(line)
-		return apply(f.interpreter, local.reloadOperand(f, x), y)
+		return apply(f.interpreter, local.currentValueOr(f, x), y)
 	}, a, b)
 }
 
@@ -245,7 +245,7 @@ func (c *compiler) compileConcatenation(first expression) expression {
 	parts := []expression{first}
 	sites := []*sourceRef{first.site}
 	for more := true; more; more = c.accept("..") {
-		e := c.internZeroConstant(c.compileSubexpression(priorities[".."][0]))
+		e := c.unifySignOfZeroConstant(c.compileSubexpression(priorities[".."][0]))
 		e.values = nil
 		e.height += len(parts) / 8
 		parts = append(parts, e)
@@ -459,7 +459,7 @@ func (c *compiler) compileTableConstructor() expression {
 				key := it.key(f)
 				value := it.value(f)
 				f.line = it.line
-				f.rawSet(t, it.local.reloadOperand(f, key), value)
+				f.rawSet(t, it.local.currentValueOr(f, key), value)
 			}
 			if len(batch) == constructorBatchSize {
 				f.setList(t, stored, batch)

@@ -32,7 +32,7 @@ func stringFormat(f *frame) []any {
 		d, rest = cutDirective(f, after)
 		if d.verb == 'q' {
 			b.add(`"`)
-			b.addReplaced(quoter, f.stringArg(arg))
+			b.addWithReplacements(quoter, f.stringArg(arg))
 			b.add(`"`)
 		} else {
 			b.add(d.formatArg(f, arg))
@@ -40,9 +40,9 @@ func stringFormat(f *frame) []any {
 	}
 }
 
-// addReplaced appends s with replacer applied. It works in small chunks, so that little is allocated before the
+// addWithReplacements appends s with replacer applied. It works in small chunks, so that little is allocated before the
 // memory limit is checked.
-func (b *stringBuilder) addReplaced(replacer *strings.Replacer, s string) {
+func (b *stringBuilder) addWithReplacements(replacer *strings.Replacer, s string) {
 	for ; s != ""; s = s[min(len(s), 1<<10):] {
 		b.add(replacer.Replace(s[:min(len(s), 1<<10)]))
 	}

@@ -61,7 +61,7 @@ func (e *encoder) encode(v any, depth int) {
 		e.encodeNumber(v)
 	case string:
 		e.out.add(`"`)
-		e.out.addReplaced(jsonEscaper, v)
+		e.out.addWithReplacements(jsonEscaper, v)
 		e.out.add(`"`)
 	case *table:
 		if depth > maxNesting {
@@ -107,7 +107,7 @@ func (e *encoder) arrayLength(t *table) int {
 func (e *encoder) encodeArray(t *table, n, depth int) {
 	for i, before := 1, "["; i <= n; i, before = i+1, "," {
 		e.out.add(before)
-		e.encode(e.getInt(t, i), depth+1)
+		e.encode(e.rawGetIndex(t, i), depth+1)
 	}
 	e.out.add("]")
 }

@@ -16,7 +16,7 @@ var tableFunctions = nativeFunctions{
 		t := f.tableArg(1)
 		visit := f.functionArg(2)
 		for i := range f.listLength(t) {
-			if result := valueOrNil(f.call(visit, float64(i+1), f.getInt(t, i+1)), 0); result != nil {
+			if result := valueOrNil(f.call(visit, float64(i+1), f.rawGetIndex(t, i+1)), 0); result != nil {
 				return results(result)
 			}
 		}
@@ -53,7 +53,7 @@ func tableConcat(f *frame) []any {
 	t := f.tableArg(1)
 	for i, last := f.optionalIntArg(3, 1), f.optionalIntArg(4, f.listLength(t)); i <= last; i++ {
 		f.chargeSteps(1)
-		v := f.getInt(t, i)
+		v := f.rawGetIndex(t, i)
 		if !isStringOrNumber(v) {
 			f.raiseAtCaller("invalid value (%s) at index %d in table for 'concat'", typeOf(v), i)
 		}
@@ -75,7 +75,7 @@ func tableInsert(f *frame) []any {
 		f.raiseAtCaller("wrong number of arguments to 'insert'")
 	}
 	for i := end; i > at; i-- {
-		f.rawSet(t, float64(i), f.getInt(t, i-1))
+		f.rawSet(t, float64(i), f.rawGetIndex(t, i-1))
 	}
 	f.rawSet(t, float64(at), f.arg(len(f.args)))
 	return nil
@@ -88,14 +88,14 @@ func tableRemove(f *frame) []any {
 	if at < 1 || at > last {
 		return nil
 	}
-	removed := f.getInt(t, at)
+	removed := f.rawGetIndex(t, at)
 	if last <= len(t.array) && !t.readOnly {
 		f.chargeStepsForBytes(16 * (last - at))
 		copy(t.array[at-1:], t.array[at:last])
 		at = last
 	}
 	for ; at < last; at++ {
-		f.rawSet(t, float64(at), f.getInt(t, at+1))
+		f.rawSet(t, float64(at), f.rawGetIndex(t, at+1))
 	}
 	f.rawSet(t, float64(last), nil)
 	return results(removed)
@@ -117,7 +117,7 @@ func (s sorter) sortsBefore(a, b any) bool {
 	return s.less(a, b, false)
 }
 
-func (s sorter) element(i int) any { return s.getInt(s.list, i) }
+func (s sorter) element(i int) any { return s.rawGetIndex(s.list, i) }
 
 func (s sorter) swap(i, j int) {
 	a := s.element(i)

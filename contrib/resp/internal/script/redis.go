@@ -69,7 +69,7 @@ var redisFunctions = nativeFunctions{
 		reply, _ := runRedisCommand(f)
 		return results(reply)
 	},
-	"status_reply": replyConstructor(func(f *frame, text string) any { return f.newTaggedTable("ok", text) }),
+	"status_reply": replyConstructor(func(f *frame, text string) any { return f.newSingleFieldTable("ok", text) }),
 	"error_reply": replyConstructor(func(f *frame, text string) any {
 		f.chargeStepsForBytes(len(text))
 		code, message, found := strings.Cut(strings.TrimPrefix(truncateAtNUL(text), "-"), " ")
@@ -77,11 +77,11 @@ var redisFunctions = nativeFunctions{
 			message = code
 			code = "ERR"
 		}
-		return f.newTaggedTable("err", code+" "+strings.Trim(message, "\r\n"))
+		return f.newSingleFieldTable("err", code+" "+strings.Trim(message, "\r\n"))
 	}),
 	"sha1hex": func(f *frame) []any {
 		if len(f.args) != 1 {
-			panic(thrownError{f.newTaggedTable("err", "ERR wrong number of arguments")})
+			panic(thrownError{f.newSingleFieldTable("err", "ERR wrong number of arguments")})
 		}
 		var s string
 		if isStringOrNumber(f.arg(1)) {
@@ -94,11 +94,11 @@ var redisFunctions = nativeFunctions{
 	"log": func(f *frame) []any {
 		switch level, ok := f.toNumber(f.arg(1)); {
 		case len(f.args) < 2:
-			panic(thrownError{f.newTaggedTable("err", "ERR redis.log() requires two arguments or more.")})
+			panic(thrownError{f.newSingleFieldTable("err", "ERR redis.log() requires two arguments or more.")})
 		case !ok:
-			panic(thrownError{f.newTaggedTable("err", "ERR First argument must be a number (log level).")})
+			panic(thrownError{f.newSingleFieldTable("err", "ERR First argument must be a number (log level).")})
 		case !(level > -1 && level < 4):
-			panic(thrownError{f.newTaggedTable("err", "ERR Invalid debug level.")})
+			panic(thrownError{f.newSingleFieldTable("err", "ERR Invalid debug level.")})
 		}
 		return nil
 	},
@@ -108,7 +108,7 @@ func replyConstructor(reply func(f *frame, text string) any) func(*frame) []any 
 	return func(f *frame) []any {
 		text, ok := f.arg(1).(string)
 		if !ok || len(f.args) != 1 {
-			return results(f.newTaggedTable("err", "ERR wrong number or type of arguments"))
+			return results(f.newSingleFieldTable("err", "ERR wrong number or type of arguments"))
 		}
 		return results(reply(f, text))
 	}
@@ -117,7 +117,7 @@ func replyConstructor(reply func(f *frame, text string) any) func(*frame) []any 
 // runRedisCommand executes the command given by the arguments of redis.call or redis.pcall.
 func runRedisCommand(f *frame) (reply any, failed bool) {
 	if len(f.args) == 0 {
-		return f.newTaggedTable("err", "ERR Please specify at least one argument for this redis lib call"), true
+		return f.newSingleFieldTable("err", "ERR Please specify at least one argument for this redis lib call"), true
 	}
 	args := make([][]byte, len(f.args))
 	for i, v := range f.args {
@@ -128,7 +128,7 @@ func runRedisCommand(f *frame) (reply any, failed bool) {
 		case float64:
 			args[i] = []byte(formatNumber(v, 17))
 		default:
-			return f.newTaggedTable("err", "ERR Lua redis lib command arguments must be strings or integers"), true
+			return f.newSingleFieldTable("err", "ERR Lua redis lib command arguments must be strings or integers"), true
 		}
 	}
 	f.chargeSteps(100)
@@ -142,7 +142,7 @@ func runRedisCommand(f *frame) (reply any, failed bool) {
 	return f.toLua(reply), failed
 }
 
-func (r *interpreter) newTaggedTable(tag, text string) *table {
+func (r *interpreter) newSingleFieldTable(tag, text string) *table {
 	r.chargeMemory(len(text), 1)
 	t := r.newTable(0, 1)
 	r.rawSet(t, tag, text)
@@ -157,9 +157,9 @@ func (r *interpreter) toLua(reply any) any {
 		r.chargeMemory(len(v), 1)
 		return v
 	case Status:
-		return r.newTaggedTable("ok", string(v))
+		return r.newSingleFieldTable("ok", string(v))
 	case Error:
-		t := r.newTaggedTable("err", string(v))
+		t := r.newSingleFieldTable("err", string(v))
 		r.rawSet(t, "ignore_error_stats_update", true)
 		return t
 	case []any:
@@ -190,12 +190,12 @@ func (r *interpreter) toReply(v any, depth int) any {
 		if depth == maxNesting {
 			r.abort(limitError("its reply is nested too deeply"))
 		}
-		if reply := r.taggedReply(v, depth+1); reply != nil {
+		if reply := r.tableToTypedReply(v, depth+1); reply != nil {
 			return reply
 		}
 		all := []any{}
-		for i := 1; r.getInt(v, i) != nil; i++ {
-			all = append(all, r.toReply(r.getInt(v, i), depth+1))
+		for i := 1; r.rawGetIndex(v, i) != nil; i++ {
+			all = append(all, r.toReply(r.rawGetIndex(v, i), depth+1))
 		}
 		return all
 	}
@@ -209,9 +209,9 @@ func (r *interpreter) stringField(t *table, name string) (text string, ok bool) 
 	return text, ok
 }
 
-// taggedReply converts a table whose field names a reply type, such as {ok = ...} or {err = ...}. It returns nil
+// tableToTypedReply converts a table whose field names a reply type, such as {ok = ...} or {err = ...}. It returns nil
 // for any other table.
-func (r *interpreter) taggedReply(t *table, depth int) any {
+func (r *interpreter) tableToTypedReply(t *table, depth int) any {
 	if text, ok := r.stringField(t, "err"); ok {
 		return errorReply(truncateAtNUL(text))
 	}

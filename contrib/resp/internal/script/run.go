@@ -42,8 +42,8 @@ type limitError string
 
 func (l limitError) Error() string { return string(l) }
 
-// Stop returns an error that a Command can return to stop the script as if it had exceeded a limit.
-func Stop(reason string) error { return limitError(reason) }
+// NewAbortError returns an error that a Command can return to stop the script as if it had exceeded a limit.
+func NewAbortError(reason string) error { return limitError(reason) }
 
 var (
 	errSteps  = limitError(fmt.Sprintf("it has taken %d steps", maxSteps))

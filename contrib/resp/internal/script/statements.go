@@ -330,7 +330,7 @@ func (c *compiler) compileAssignment(targets, list []expression) statement {
 			} else {
 				object := &operands[2*i]
 				key := &operands[2*i+1]
-				f.assign(object.local.reloadOperand(f, early[2*i]), key.local.reloadOperand(f, early[2*i+1]), valueOrNil(all, i),
+				f.assign(object.local.currentValueOr(f, early[2*i]), key.local.currentValueOr(f, early[2*i+1]), valueOrNil(all, i),
 					object.site)
 			}
 		}

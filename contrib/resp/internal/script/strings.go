@@ -14,17 +14,17 @@ var stringFunctions = nativeFunctions{
 	"gmatch":  gmatch,
 	"gsub":    gsub,
 	"len":     func(f *frame) []any { return results(float64(len(f.stringArg(1)))) },
-	"lower":   byteTransformFunction(caseConverter('A', 'a')),
+	"lower":   newStringEditingBuiltin(caseConverter('A', 'a')),
 	"match":   func(f *frame) []any { return findOrMatch(f, false) },
 	"rep":     stringRep,
-	"reverse": byteTransformFunction(slices.Reverse),
+	"reverse": newStringEditingBuiltin(slices.Reverse),
 	"sub": func(f *frame) []any {
 		s := f.stringArg(1)
 		// The start position is required, so raise an error if it is missing.
 		f.numberArg(2)
 		return results(substring(s, f.optionalPositionArg(2, s, 1), f.optionalPositionArg(3, s, -1)))
 	},
-	"upper": byteTransformFunction(caseConverter('a', 'A')),
+	"upper": newStringEditingBuiltin(caseConverter('a', 'A')),
 }
 
 func substring(s string, first, last int) string {
@@ -62,7 +62,7 @@ func stringChar(f *frame) []any {
 	return results(string(b))
 }
 
-func byteTransformFunction(edit func([]byte)) func(*frame) []any {
+func newStringEditingBuiltin(edit func([]byte)) func(*frame) []any {
 	return func(f *frame) []any {
 		s := f.stringArg(1)
 		f.chargeMemory(len(s), 1)
@@ -73,11 +73,11 @@ func byteTransformFunction(edit func([]byte)) func(*frame) []any {
 }
 
 // caseConverter returns a function that changes the case of ASCII letters in place.
-func caseConverter(from, to byte) func([]byte) {
+func caseConverter(fromLetterA, toLetterA byte) func([]byte) {
 	return func(b []byte) {
 		for i, c := range b {
-			if c-from < 26 {
-				b[i] = c - from + to
+			if c-fromLetterA < 26 {
+				b[i] = c - fromLetterA + toLetterA
 			}
 		}
 	}

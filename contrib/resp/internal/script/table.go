@@ -52,8 +52,8 @@ func arrayPosition(key any) int {
 	return 0
 }
 
-// mainNode returns the node that key hashes to, where a lookup starts. t.nodes must not be empty.
-func (r *interpreter) mainNode(t *table, key any) *hashNode {
+// nodeAtHashOf returns the node that key hashes to, where a lookup starts. t.nodes must not be empty.
+func (r *interpreter) nodeAtHashOf(t *table, key any) *hashNode {
 	var hash uint32
 	mask := uint32(len(t.nodes) - 1)
 	switch key := key.(type) {
@@ -94,7 +94,7 @@ func (r *interpreter) findNode(t *table, key any) *hashNode {
 	if key == nil || len(t.nodes) == 0 {
 		return nil
 	}
-	n := r.mainNode(t, key)
+	n := r.nodeAtHashOf(t, key)
 	for ; n != nil && !r.rawEqual(n.key, key); n = n.next {
 		r.chargeSteps(1)
 	}
@@ -108,7 +108,7 @@ func (r *interpreter) rawGet(t *table, key any) any {
 	return nil
 }
 
-func (r *interpreter) getInt(t *table, i int) any {
+func (r *interpreter) rawGetIndex(t *table, i int) any {
 	if i > 0 && i <= len(t.array) {
 		return t.array[i-1]
 	}
@@ -136,7 +136,7 @@ func (r *interpreter) findOrAddSlot(t *table, key any) *any {
 		r.raise("table index is NaN")
 	}
 	if len(t.nodes) > 0 {
-		if n := r.allocateNode(t, r.mainNode(t, key)); n != nil {
+		if n := r.allocateNode(t, r.nodeAtHashOf(t, key)); n != nil {
 			n.key = key
 			n.value = nil
 			return &n.value
@@ -160,7 +160,7 @@ func (r *interpreter) allocateNode(t *table, main *hashNode) *hashNode {
 	}
 	t.free--
 	spare := &t.nodes[t.free]
-	before := r.mainNode(t, main.key)
+	before := r.nodeAtHashOf(t, main.key)
 	if before == main {
 		spare.next = main.next
 		main.next = spare
@@ -262,7 +262,7 @@ func (r *interpreter) listLength(t *table) int {
 	low := 0
 	high := len(t.array)
 	if high == 0 || t.array[high-1] != nil {
-		for low, high = high, high+1; r.getInt(t, high) != nil; low, high = high, 2*high {
+		for low, high = high, high+1; r.rawGetIndex(t, high) != nil; low, high = high, 2*high {
 			if high >= 1<<30 {
 				r.abort(limitError("a list has too large gaps for a length"))
 			}
@@ -270,7 +270,7 @@ func (r *interpreter) listLength(t *table) int {
 	}
 	r.chargeSteps(bits.Len(uint(high-low)) / 4)
 	for high-low > 1 {
-		if middle := (low + high) / 2; r.getInt(t, middle) == nil {
+		if middle := (low + high) / 2; r.rawGetIndex(t, middle) == nil {
 			high = middle
 		} else {
 			low = middle

@@ -51,7 +51,7 @@ func (s *stage) serves(level kvstore.Consistency, nodes ...int) {
 // those at the next. As one among many tests it takes Quorum alone.
 func eachLevel(t *testing.T, atLeast int, test func(t *testing.T, level kvstore.Consistency)) {
 	for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum, kvstore.All, kvstore.AtLeast(atLeast), kvstore.LocalOne, kvstore.LocalQuorum, kvstore.EachQuorum} {
-		if sim.IsFullRun() || level == kvstore.Quorum {
+		if sim.ShouldRunAllSeeds() || level == kvstore.Quorum {
 			t.Run(level.String(), func(t *testing.T) { test(t, level) })
 		}
 	}
