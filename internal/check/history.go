@@ -79,8 +79,8 @@ type Op struct {
 	IfAbsent    bool
 	IfUnchanged *vclock.Version
 
-	// renewedExpiry is the time range in which a Put's value may expire, allowing for Touch calls and KeepTTL. It
-	// is nil if no call on the key uses either.
+	// renewedExpiry holds the earliest and latest times at which a Put's value may expire. It is set only if some
+	// call on the key is a Touch or uses KeepTTL, because the Put's own TTL may then not determine the expiry.
 	renewedExpiry *expiryWindow
 }
 

@@ -6,8 +6,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// IntegrityViolations checks that every value read had not expired, and was written to the same key by a call that began
-// before the read ended (K6). It also checks that no two writes have the same ID, called a dot (I6).
+// IntegrityViolations checks that reads return only genuine, unexpired values (K6). A value is genuine if it was
+// written to the same key by a call that began before the read ended. It also checks that no two writes have the
+// same ID, called a dot (I6).
 func IntegrityViolations(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {

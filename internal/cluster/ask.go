@@ -84,8 +84,8 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 	return answer
 }
 
-// AskWithAdaptiveTimeout is like AskWhileMemberIsUp, for background requests that may carry large records. The timeout
-// grows with step, the caller's backoff level after earlier timeouts.
+// AskWithAdaptiveTimeout is like AskWhileMemberIsUp, for background requests that may carry large records. step is
+// the caller's backoff level, which rises when requests time out. A higher level gives a longer timeout.
 //
 // After a timeout (step > 0), it uses the connection for large messages, so that client requests are not delayed.
 func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.BackoffLevel, uid, epoch uint64, op replica.Op, msg []byte) Answer {
@@ -101,8 +101,8 @@ func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.BackoffL
 	return a
 }
 
-// UpdateAdaptiveTimeout tells allowance whether a background request was answered in time, so that it can adjust
-// later timeouts.
+// UpdateAdaptiveTimeout records whether a background request was answered in time, so that the given backoff can
+// adjust the timeouts of later requests.
 //
 // The transport may close a connection that is stuck on a large message before the request times out. A disconnect
 // after a long wait therefore counts as a timeout too.

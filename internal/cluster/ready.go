@@ -151,7 +151,8 @@ func (m *membership) updateReadiness() {
 		m.cluster.trusted.Store(true)
 		m.trustedAt = run.Now()
 		if m.cluster.store.Self.FromBackup {
-			// Ignore a failure. The next start would merely treat the directory as an unverified backup again.
+			// Ignore a failure. The next start would merely repeat the checks for a node that is started from a
+			// backup.
 			_ = m.cluster.store.ClearStartedFromBackup()
 		}
 	}
@@ -391,8 +392,8 @@ type rejectedConnLog struct {
 	}
 }
 
-// A rejectedConnSource identifies the origin of rejected connections. Nodes and other programs on one host are separate
-// sources.
+// A rejectedConnSource identifies where rejected connections came from, in order to limit the logging per source. A
+// host counts as two sources: one for its kvstore nodes, and one for all its other programs.
 type rejectedConnSource struct {
 	host   string
 	isNode bool
@@ -431,7 +432,8 @@ func (l *rejectedConnLog) record(remote string, err error) {
 	}
 }
 
-// recentError returns the last rejection of a node, or nil if there was none within rejectionReportedFor.
+// recentError returns the reason why this node last rejected a connection from another node. It returns nil if no
+// such connection was rejected recently (see rejectionReportedFor).
 func (l *rejectedConnLog) recentError() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -112,8 +112,8 @@ func (c *Coordinator) runWatchdog() {
 		}
 		s.asleep.Store(true)
 		if c.life.Calls.ActiveCalls() > 0 {
-			// Keep the watchdog running while calls are in flight. A call signals only a sleeping watchdog, so
-			// calls that began while it was awake would otherwise have their deadlines go unchecked.
+			// Calls are still in flight, so schedule another check of their deadlines. They will not wake the
+			// watchdog themselves, because a call does that only when it starts.
 			s.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, s.alarm)

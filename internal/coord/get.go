@@ -43,8 +43,8 @@ func copyAsGetResult(rec replica.Record, gcHorizon uint64) GetResult {
 	return GetResult{Record: rec, horizon: gcHorizon}
 }
 
-// copySiblingsAsGetResult returns a read result with a copy of the given siblings. If there are none, the result
-// means "not found", and carries the given tombstone GC horizon.
+// copySiblingsAsGetResult returns a read result with a copy of the given siblings. If there are none, it returns a
+// "not found" result. Only that result records horizon, the timestamp up to which tombstones may have been purged.
 func copySiblingsAsGetResult(set vclock.Set, horizon uint64) GetResult {
 	if len(set.Siblings) == 0 {
 		return GetResult{horizon: horizon}
@@ -84,7 +84,7 @@ func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWa
 
 // growStackForRead grows a new goroutine's stack to the size that a read needs, by declaring a large local array.
 // (run.GrowStack would reserve more than that.) Growing early is cheap, because there are few frames to copy.
-// Callers pass false for useFrame, which saves zeroing the array.
+// Callers always pass false for useFrame. The array then takes up stack space, but is never zeroed.
 //
 //go:noinline
 func growStackForRead(useFrame bool) {
@@ -327,8 +327,9 @@ func (c *Coordinator) handleReadAttemptResult(
 		c.owner.Waits.Record(f.Key, activity.OtherCalls, began)
 	case stepBallot:
 		err = nil
-		// At a consistency level such as All, the read may have found a write that only a minority holds. A Paxos
-		// prepare asks just a majority and could miss that write, so spread it by read repair first.
+		// The read is about to run Paxos, whose prepare phase asks only a majority. At a consistency level such as
+		// All, the read may have found a write that only a minority holds. Spread that write by read repair first,
+		// so that Paxos cannot miss it.
 		if out.Verdict == replica.Done && f.Level != Quorum && f.Level != Strong {
 			out.needsBallot = true
 			var again bool
@@ -346,12 +347,12 @@ func (c *Coordinator) handleReadAttemptResult(
 	return step, err
 }
 
-// prepareRereadAfterNewerWrite prepares to read again after read repair found that an owner has a newer write. It fails if
-// the read's deadline has passed.
+// prepareRereadAfterNewerWrite sets up another attempt of a read whose result proved outdated during read repair.
+// It fails if the read's deadline has passed.
 //
-// A read asks only some owners, so it could miss the newer write every time. If it finds the same outdated record
-// twice, it therefore asks only the owners that returned the record or answered the repair. The owner with the
-// newer write is among them.
+// A read asks only some owners, so it could keep missing the owner that has the newer write. That owner either
+// returned the outdated record or answered the read repair. If the same record is found twice in a row, the next
+// attempt therefore skips all other owners.
 func (r *readRetryState) prepareRereadAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers
@@ -370,7 +371,8 @@ func (r *readRetryState) prepareRereadAfterNewerWrite(ctx context.Context, targe
 // pauseBeforeReread gives an unfinished Paxos ballot time to end before the key is read again. The first two
 // rereads are immediate, because a Paxos accept is quick.
 //
-// A read may also avoid the ballot by asking other owners. Set stopTryingOtherOwners if that would not help.
+// If stopTryingOtherOwners is set, the next attempt does not look for a quorum that excludes the owners which
+// reported the ballot.
 func (r *readRetryState) pauseBeforeReread(ctx context.Context, stopTryingOtherOwners bool) error {
 	r.polls++
 	r.search = notSearched
@@ -384,9 +386,10 @@ func (r *readRetryState) pauseBeforeReread(ctx context.Context, stopTryingOtherO
 	return run.Pause(ctx, time.Millisecond<<(r.polls-3))
 }
 
-// summarizeReadAttempt condenses the owners' answers into a readAttemptSummary, from which the read chooses its next step.
-// If the value that was found may already have been deleted, it adds the owners that returned the value to
-// r.disputedHolders.
+// summarizeReadAttempt condenses the owners' answers into the facts from which the read chooses its next step.
+//
+// If only a few owners return an old value, the others may have deleted it and purged the tombstone. The owners
+// that returned such a value are added to r.disputedHolders.
 func (c *Coordinator) summarizeReadAttempt(
 	r *readRetryState, targets []cluster.Target, need, holders replica.Need, out *readResult,
 ) (facts readAttemptSummary, err error) {
@@ -433,8 +436,8 @@ func (c *Coordinator) summarizeReadAttempt(
 // It returns false after a very slow read, because an owner that answered early may since have lost its data and
 // returned to service without the record.
 //
-// During a partition move, it considers only the unfinished ballots that the old owners report, because no ballot
-// can succeed without a majority of them.
+// During a partition move, every ballot needs a majority of the old owners. Unfinished ballots that only the new
+// owners report are therefore ignored.
 func (c *Coordinator) isRecordCommitted(targets []cluster.Target, holders replica.Need, read *readResult) bool {
 	before, _ := oldAndNewOwners(targets)
 	uncontested := read.holders &^ (read.contested & before)
@@ -473,8 +476,9 @@ func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline tim
 	return c.cluster.ServingView()
 }
 
-// CanReadWithoutMajority reports whether this node has failed to reach a majority ever since it started, and may
-// nevertheless serve a read at the given consistency level. Only levels that need a single copy qualify.
+// CanReadWithoutMajority reports whether a read is allowed even though this node is not ready. That exception
+// applies if the node has failed to reach a majority ever since it started, and the consistency level needs only
+// one copy.
 func (c *Coordinator) CanReadWithoutMajority(level Level) bool {
 	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.IsStrandedWithoutMajority()
 }

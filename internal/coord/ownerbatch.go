@@ -25,7 +25,8 @@ type ownerBatch struct {
 	slots      []keyAndOwnerIndex // maps each record of the request to its key in the multi-key call
 	keyBytes   int
 	sent       time.Time
-	// omitsValues is set for a read that takes the values of all these keys from this node's own copy.
+	// omitsValues is set if the owner is asked to reply without values, because the read takes them from this
+	// node's own replica.
 	omitsValues bool
 	// memory backs the request's records and the reply. It must not be freed before the batch is answered.
 	memory *owner.Arena
@@ -52,9 +53,11 @@ func (ss *ownerBatches) findOrAdd(n *cluster.Node, ownerSetID uint64) *ownerBatc
 	return (*ss)[len(*ss)-1]
 }
 
-// remoteOwnerSetID returns an ID for the set of targets in n's data centre: the sum of their random UIDs. It
-// returns 0 if n is in the local data centre. Grouping writes by this ID gives those targets identical batches, so
-// that only one copy has to travel between the data centres.
+// remoteOwnerSetID returns an ID for the set of a key's owners (targets) that are in n's data centre, or 0 if that
+// is the local data centre. The ID is the sum of the owners' random UIDs.
+//
+// Writes are batched by this ID, so that all owners in the set receive the same batch. Only one copy of the batch
+// then has to travel between the data centres.
 func remoteOwnerSetID(n *cluster.Node, targets []cluster.Target) (sum uint64) {
 	for i := 0; !n.Near && i < len(targets); i++ {
 		if targets[i].Centre == n.Centre {
@@ -176,8 +179,9 @@ func (s *ownerBatch) deliverToCoordinator(op replica.Op, answered chan<- *ownerB
 	answered <- s
 }
 
-// multicastToDataCentre sends a batch, first, to its owner in a remote data centre. The same message also delivers
-// each batch in others that has the same keys and can use the same relay node. It returns the rest of others.
+// multicastToDataCentre delivers identical batches to several owners in a remote data centre, using one message. It
+// sends the batch "first", and each batch in "others" that has the same keys and can use the same relay node. It
+// returns the batches that it did not send.
 func (c *Coordinator) multicastToDataCentre(
 	first *ownerBatch, others ownerBatches, answered chan<- *ownerBatch, deadline time.Time,
 ) (rest ownerBatches) {

@@ -75,7 +75,7 @@ func (f readAttemptSummary) nextStep() readStep {
 	case !f.mustBeChosen:
 		return stepAnswer
 	case f.chosen && f.strong && f.expired:
-		// Delete the expired value, or a node with a slower clock would still find it.
+		// Run Paxos to delete the expired value. Otherwise a node with a slower clock could still return it.
 		return stepBallot
 	case f.chosen:
 		return stepAnswer

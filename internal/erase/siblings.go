@@ -33,8 +33,8 @@ const (
 // rewrites those keys on all replicas without that data.
 func (j *localErasureJob) removeDeadSiblings(cutoffTimestamp uint64) error {
 	s := j.eraser.store
-	// Only siblings written before now need checking. All replicas now have the deletes, so later writes cannot
-	// contain the deleted data.
+	// Ignore siblings that are written from now on. They cannot contain the data that is being erased, because
+	// every replica already knows that it was deleted.
 	writtenBy, err := j.issueTimestamp(0)
 	if err != nil {
 		return err
@@ -96,8 +96,8 @@ func (j *localErasureJob) removeDeadSiblingsOfKey(key string, finder deadSibling
 		}
 		w.Key = key
 		w.Level = coord.All
-		// Do not give up on a write error: the next iteration rereads the local record to see whether the deleted
-		// or expired data is gone. The other replicas check their own copies.
+		// A failed write does not end the loop. The next iteration rereads the local record, and tries again if the
+		// deleted or expired data is still there. The other replicas check their own copies.
 		switch {
 		case w.Mutation == nil:
 			_, writeErr = e.coord.Put(j.ctx, w)
@@ -184,9 +184,10 @@ func (f deadSiblingFinder) holdsDeletedOrExpiredData(s vclock.Sibling, alive []v
 	if state.Kind() == crdt.CounterKind {
 		return false // A counter has nothing that can be removed.
 	}
-	// Check whether this sibling still has elements that the key's merged value lacks, by comparing the sibling
-	// with the intersection of the two. Merge computes that intersection once each side is marked as having seen
-	// the other's writes, because an element that either side lacks then counts as removed.
+	// The sibling holds removed elements if it differs from its intersection with the key's merged value.
+	//
+	// To compute the intersection, mark each state as having seen the other's writes. Merge then treats an element
+	// that is missing from either state as removed.
 	state = state.See(merged.Context())
 	common, err := state.Merge(merged.See(state.Context()))
 	return err == nil && !bytes.Equal(common.Append(nil), state.Append(nil))

@@ -34,11 +34,11 @@ import (
 //
 // Any change must preserve these invariants:
 //
-//   - The receipts name each node's last write above Since from which the value descends. Code that cannot
-//     guarantee this must raise Since and clear SincePlain. Too high a Since causes unknown outcomes, but too low a
-//     Since applies a write twice.
-//   - No receipt names a write that was overwritten before anyone read it. Its proposer would report a success that
-//     never happened.
+//   - Among the value's ancestors that are newer than Since, each node's last write has a receipt. Code that cannot
+//     guarantee this must raise Since and clear SincePlain. If Since is too high, outcomes become unknown. If it is
+//     too low, a write may be applied twice.
+//   - A write that was overwritten before anyone read it has no receipt. Otherwise its proposer would report a
+//     success that never happened.
 //   - A no-op keeps the values and versions in its PrepareResult, and adds no receipt for its own ballot.
 //   - Any record may be stored at some owners and then lose. If it is a causal record, merging it with the winner
 //     must not destroy a causal write. A record that is not causal supersedes everything below its ballot.
@@ -58,17 +58,17 @@ type PrepareResult struct {
 	// Chosen is set if a majority holds exactly Set and no earlier ballot can undo it.
 	Chosen bool
 
-	// replacedReceipts keeps the receipts that the prepare found, after SetValuesToPropose has changed Set. They go
-	// into the proposed record, so that earlier proposers can still learn that their writes took effect.
+	// replacedReceipts holds the receipts of the values that SetValuesToPropose replaced. They are copied into the
+	// proposed record, so that earlier proposers can still learn that their writes took effect.
 	replacedReceipts []AppliedWriteReceipt
 }
 
 // SetValuesToPropose replaces the values that the prepare found with the given set, which will be proposed in their
 // place.
 func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
-	// Keep the receipts in f, from which earlier proposers learn that their writes took effect. Drop them if set
-	// has a newer Paxos or last-writer-wins write than f. That write may have prevented the listed writes from
-	// taking effect, so the receipts could report false successes.
+	// Preserve the receipts, which tell earlier proposers that their writes took effect. That is unsafe if the new
+	// values include a newer Paxos or last-writer-wins write than the prepare found. Such a write may have kept the
+	// earlier writes from taking effect, which would make their receipts false.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.headerForNextRecord().Receipts
 	}
@@ -92,8 +92,8 @@ func (f *PrepareResult) headerForNextRecordWithBuffer(buf []AppliedWriteReceipt)
 		// known about writes before the horizon, which may have been deleted and purged.
 		return ValueHeader{Receipts: buf[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
 	case i < 0:
-		// None of the key's values came from Paxos, so there is no header to inherit. Start a new one that tracks
-		// the Paxos writes after the newest value.
+		// None of the key's values came from Paxos, so there is no header to inherit. Start an empty list of
+		// receipts, which says nothing about writes older than the key's newest value.
 		return ValueHeader{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderWithBuffer(buf, &f.Siblings[i])
@@ -104,9 +104,9 @@ func (f *PrepareResult) headerForNextRecordWithBuffer(buf []AppliedWriteReceipt)
 		return !s.Dot.Strong() && !lateDelete && !isLatePlainWrite(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
-		// A sibling written outside Paxos may be based on a Paxos write that the header does not list. That write's
-		// proposer would take the missing entry for a failure, and write a second time. So mark the list as
-		// incomplete up to the newest write.
+		// A client may have read a Paxos write and then replaced it with this non-Paxos sibling. That Paxos write
+		// took effect, but may lack a receipt. Mark the receipts as incomplete up to the newest write, so that its
+		// proposer does not assume a failure and write again.
 		h.Since = f.Max()
 		h.SincePlain = false
 		h.Expiry = false
@@ -146,17 +146,17 @@ func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// Causal writes have erased the Paxos header, so take the last ballot from the key's history and list it in
-		// the new header. Otherwise re-proposing the values would change the version that VersionOf reports to
-		// clients.
+		// Causal writes have erased the Paxos header. Recreate a receipt for the last ballot in the key's history.
+		// VersionOf derives the client's version from the last receipt, and re-proposing must not change that
+		// version.
 		h.Receipts = []AppliedWriteReceipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(WriteIDForBallot(f.Ballot)), Siblings: distinctVersions(WithoutLatePlainWrite(f.Set).Siblings)}
 	for i := 0; i < min(len(noOp.Siblings), stampsPerBallot) && defences.SealSiblings; i++ {
 		shown := ToClientSibling(noOp.Siblings[i])
 		if shown.Tombstone && len(shown.Value) > 0 {
-			// The tombstone of an emptied set or map holds CRDT state. encodeSibling would discard that state, so
-			// convert the tombstone to a form that keeps it.
+			// The tombstone of an emptied set or map holds CRDT state, but encodeSibling discards the value of a
+			// tombstone. To keep the state, represent the delete as a value that expired long ago.
 			shown = NewTombstoneWithPayload(shown.Dot, shown.Value)
 		}
 		h.Version = shown.Dot
@@ -174,14 +174,15 @@ func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 // write would be gone everywhere.
 func (f *PrepareResult) AddBackCausalSiblings(record vclock.Set) vclock.Set {
 	if f.Chosen || !defences.Beside {
-		// The proposal need not carry the causal siblings that it replaces. A majority holds them, so a higher
-		// ballot will find them even if this proposal loses.
+		// A majority holds the replaced siblings, so there is no need to add them back. Even if this proposal
+		// loses, a higher ballot will find them.
 		return record
 	}
 	record.Siblings = slices.Clip(record.Siblings)
 	for _, s := range f.Siblings {
-		// Keep only the causal siblings newer than record.Floor. An older sibling needs no protection: either the
-		// record overwrites all older writes on purpose, or every owner already has the sibling.
+		// Add back only the causal siblings that are newer than record.Floor. An older sibling cannot be lost by
+		// accident: either the record overwrites all older writes on purpose, or every owner already has the
+		// sibling.
 		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
 		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
 		if causal && !s.Tombstone && !kept {
@@ -191,9 +192,9 @@ func (f *PrepareResult) AddBackCausalSiblings(record vclock.Set) vclock.Set {
 	return record
 }
 
-// HasEnoughTimestampsToRepropose reports whether the values in f can be re-proposed under f's ballot. Each sibling needs its
-// own timestamp between the newest write in f and the ballot. If there are too few, the proposer needs a higher
-// ballot.
+// HasEnoughTimestampsToRepropose reports whether f's ballot is high enough to re-propose the values in f.
+// Re-proposing gives each sibling a new dot. Each dot needs a distinct timestamp, above the newest write in f and
+// no higher than the ballot.
 func (f *PrepareResult) HasEnoughTimestampsToRepropose() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
@@ -226,9 +227,9 @@ func (f *PrepareResult) OriginatesFromWrite(writeID vclock.Dot) bool {
 // MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write writeID, which has since been
 // overwritten.
 //
-// The only evidence is ValueHeader.Since, which identifies the newest sibling that Paxos read. If Since is newer
-// than writeID, or f has no header, a read cannot be ruled out and the result is true. Use OriginatesFromWrite to
-// check whether Since is writeID itself.
+// The Paxos header records only the newest sibling that Paxos read (ValueHeader.Since). If that sibling is newer
+// than writeID, Paxos may have read both, and the result is true. It is also true if f has no header. Use
+// OriginatesFromWrite to check whether that sibling is writeID itself.
 func (f *PrepareResult) MayHaveReadCausalWrite(writeID vclock.Dot) bool {
 	return !hasPaxosHeader(f.Set) || writeID.Less(f.headerForNextRecord().Since)
 }
@@ -239,21 +240,21 @@ func (f *PrepareResult) MayIncludeWriteNewerThan(writeID vclock.Dot) bool {
 	return writeID.Less(f.headerForNextRecord().Since)
 }
 
-// MergeCausalWrite merges the prepare's result with a causal write. The write replaces all values that its writer
-// has seen, including the copies that Paxos has stored under new dots. The caller must propose the result with
-// BuildNoOpRecord.
+// MergeCausalWrite returns the record that results from applying a causal write to the values in f. The write
+// replaces every value that its author has seen, even if Paxos has since re-proposed the value under a new dot. The
+// caller must propose the returned record with BuildNoOpRecord.
 func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) vclock.Set {
 	return WithoutCopiesOfSeenValues(vclock.Join(f.Set, write), seen)
 }
 
-// HasLostCausalWrite reports whether the value of the causal write writeID has vanished. In that case f's history
-// lists the write and a higher ballot, but no sibling holds the value.
+// HasLostCausalWrite reports whether the value of the causal write writeID has vanished: f's history lists the
+// write and a higher ballot, but no sibling holds the value.
 //
-// For example, one ballot copies the value to a new dot, and fails. A higher ballot then overwrites the copy
-// without reading it.
+// For example, a proposer re-proposes the value under a new dot, but fails to get a majority. Another proposer then
+// overwrites that copy without reading it.
 //
-// The write must be repeated under a new dot. A client's version may already cover writeID, so reusing it would
-// treat the value as seen by a client that never saw it.
+// The write must be repeated under a new dot. Clients that never saw the value may already have writeID in their
+// versions, so their next write would wrongly replace a value with that dot.
 func (f *PrepareResult) HasLostCausalWrite(writeID vclock.Dot) bool {
 	isHigherBallot := func(v vclock.Dot) bool { return v.Strong() && writeID.Less(v) }
 	hasValue := func(s vclock.Sibling) bool { return ToClientSibling(s).Dot == writeID }
@@ -261,8 +262,8 @@ func (f *PrepareResult) HasLostCausalWrite(writeID vclock.Dot) bool {
 }
 
 // MayHaveReplacedCausalWrite reports whether f lacks the value of the causal write writeID, but holds a newer
-// value. The newer value's writer may have read the causal write first. A retry is then unsafe, because it could
-// apply the causal write twice.
+// value. In that case the write may have taken effect, and then been read and replaced by another client. Retrying
+// the write could therefore apply it twice.
 func (f *PrepareResult) MayHaveReplacedCausalWrite(writeID vclock.Dot) bool {
 	return f.HasLostCausalWrite(writeID) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool {
 		return writeID.Less(ToClientSibling(s).Dot)
@@ -286,15 +287,16 @@ func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 	atFloor := f.Floor == writeID
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	isLateSibling := atFloor && indexOfLatePlainWrite(f.Set) >= 0
-	// Determine whether another last-writer-wins write replaced writeID. If Paxos has written the key, rely on the
-	// Paxos header. The key's history could mislead, because it also lists writes that never took effect.
+	// Determine whether another last-writer-wins write replaced writeID. If Paxos has written the key, only the
+	// Paxos header can tell, because the key's history also lists writes that never took effect. Otherwise it is
+	// enough that another write has become the floor.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
 	case stillHeld, h.Since == writeID:
 		// The write is still the key's value, or a Paxos write has read it and built on it.
 		return Applied
 	case isLateSibling, i >= 0 && h.Since.Less(writeID):
-		// The Paxos writes in f were built on another record, so they have not seen this write.
+		// Paxos replaced the key's value without having seen this write.
 		return Lost
 	case replacedByPlain:
 		return Overwritten
@@ -304,11 +306,12 @@ func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 
 // A Proposal tracks one call's attempts to get a write chosen.
 //
-// Once a write is sent, its outcome is open until a ballot at or above it is chosen. Until then an owner may hold
-// the write, and another proposer may find it there and build on it.
+// Once a write is sent, another proposer may find it at an owner and build on it. Its outcome is therefore
+// undecided until Paxos chooses a record with the same or a higher ballot.
 //
-// The proposal learns its outcome from the value's header, which lists only the last write of each node. So
-// NoteCompetingLocalCall must be called if this node writes the key in a batch that this proposal is not part of.
+// The proposal learns its outcome from its receipt in the value's header, which keeps only one receipt per node.
+// Call NoteCompetingLocalCall if other calls on this node write the key without including this proposal in their
+// batch.
 type Proposal struct {
 	// Node is the ID of the proposing node. A value's header lists each applied write under this ID.
 	Node uint64
@@ -318,9 +321,9 @@ type Proposal struct {
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is 0 until another call on this node may have written the key. Then it is set to this
-	// proposal's first ballot. A value keeps one receipt per node, so another call's receipt above that ballot may
-	// have replaced this proposal's receipt, which leaves the outcome unknown.
+	// interruptedAfter is this proposal's first ballot if another call on this node may have written the key since,
+	// and 0 otherwise. A value keeps only one receipt per node, so the other call may have replaced this proposal's
+	// receipt. The outcome would then be unknown.
 	interruptedAfter uint64
 	// firstMaybeSeen is the ballot of the earliest attempt whose value a reader or another proposer may have seen.
 	// It is 0 if no attempt can have been seen.
@@ -332,8 +335,8 @@ type ProposedValue struct {
 	// Sibling is the value or tombstone to write. Its Dot is the version that clients will see, and defaults to the
 	// ballot if it is zero.
 	vclock.Sibling
-	// Causal lets causal writes that the prepare did not find survive as siblings. Otherwise the value supersedes
-	// every write below the ballot.
+	// If Causal is set, the value replaces only what the prepare found, and concurrent causal writes remain as
+	// siblings. Otherwise the value supersedes every write below the ballot.
 	Causal bool
 	// Expiry marks the delete of a value that has expired.
 	Expiry bool
@@ -388,7 +391,8 @@ func (p *Proposal) MarkWriteSent(ballot uint64) {
 //   - A newer last-writer-wins write arrived before the value.
 //   - The owner has promised no higher ballot.
 func (p *Proposal) MarkLastAttemptNeverVisible() {
-	// Leave firstMaybeSeen alone if it refers to an earlier attempt, which may still have been read.
+	// Reset firstMaybeSeen only if it refers to the last attempt. Readers may still have seen the value of an
+	// earlier attempt.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
 		p.firstMaybeSeen = 0
 	}
@@ -415,8 +419,9 @@ func (p *Proposal) IsResolvedBy(f *PrepareResult) bool {
 }
 
 // CanSkipAccept reports whether a read-only call may return the prepare result f without running the accept phase.
-// absenceIsFinal demands that a "not found" result is committed too, so that no earlier, unfinished write can take
-// effect afterwards.
+//
+// A call that finds no record can normally skip that phase. If absenceIsFinal is set, the key's absence must be
+// committed like a value, so that no earlier, unfinished write can take effect afterwards.
 func (p *Proposal) CanSkipAccept(f *PrepareResult, absenceIsFinal bool) bool {
 	foundNothing := len(f.Siblings) == 0 && !p.HasSentWrite()
 	if foundNothing && !absenceIsFinal {
@@ -455,8 +460,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome WriteOutcome, ballot uint6
 	// first is the earliest attempt that may have had an effect.
 	first := WriteIDForBallot(p.sentBallots[0])
 	if h.SincePlain {
-		// A last-writer-wins write overwrote the key. Ignore the attempts that nobody can have read before then,
-		// because they had no effect.
+		// A last-writer-wins write has overwritten the key. An attempt had an effect only if somebody read its
+		// value before that, so start from the first attempt that may have been visible.
 		first = WriteIDForBallot(p.firstMaybeSeen)
 	}
 	for _, r := range h.Receipts {
@@ -464,15 +469,15 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome WriteOutcome, ballot uint6
 			return Applied, r.Ballot
 		}
 		if r.Node == p.Node && p.interruptedAfter != 0 && r.Ballot > p.interruptedAfter {
-			// The header keeps one entry per node, and this entry belongs to a later call on this node. It may have
-			// replaced an entry for this proposal, so the outcome cannot be determined.
+			// This receipt belongs to a later call on this node. A value keeps only one receipt per node, so there
+			// is no way to tell whether this proposal had a receipt before.
 			return Unknown, 0
 		}
 	}
-	// The header lists none of this proposal's writes. That proves them lost in three cases:
-	//   - No attempt was ever visible.
-	//   - The header's list is complete back to the first attempt.
-	//   - The key's history does not contain the first attempt.
+	// None of this proposal's attempts has a receipt. The write certainly had no effect if any of these holds:
+	//   - No attempt was ever visible to a reader.
+	//   - The list of receipts is complete back to the first attempt.
+	//   - The key has a record, whose history does not contain the first attempt.
 	neverExposed := first.Stamp == 0
 	receiptsReachBack := h.Since.Less(first)
 	notInHistory := len(f.Siblings) > 0 && !f.Contains(first)
@@ -485,12 +490,12 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome WriteOutcome, ballot uint6
 	return Unknown, 0
 }
 
-// A BatchRecordBuilder lets several calls of one node share a ballot. Each call sees the writes of the calls before it.
-// Only the last value is sent, so the calls take effect together or not at all. Each call uses one of the ballot's
-// timestamps as its version, so versions increase in call order.
+// A BatchRecordBuilder lets several calls of one node share a ballot. Each call sees the writes of the calls before
+// it. Only the last value is sent, so the calls take effect together or not at all. The calls get increasing
+// versions, taken from a range of timestamps that ends at the ballot.
 type BatchRecordBuilder struct {
-	// PrepareResult is the key's state as the next call in the batch will see it. Its Ballot field is reused for
-	// that call's timestamp, which may be lower than the batch's real ballot.
+	// PrepareResult is the key's state as the next call in the batch will see it. Here, PrepareResult.Ballot is not
+	// the Paxos ballot but that call's timestamp, which may be lower.
 	PrepareResult
 
 	// ballot is the Paxos ballot that the whole batch shares, and the timestamp of the record that is finally sent.
@@ -519,7 +524,8 @@ func (r *BatchRecordBuilder) AssignNextCallTimestamp(laterCallsInBatch int) {
 	r.Ballot = r.ballot - uint64(laterCallsInBatch)
 }
 
-// ApplyWrite makes v the value that the following calls see, and returns the resulting record.
+// ApplyWrite adds a write of v to the batch, and returns the resulting record. Later calls in the batch see v as
+// the key's value.
 func (r *BatchRecordBuilder) ApplyWrite(v ProposedValue) vclock.Set {
 	if v.Dot.IsZero() {
 		v.Dot = WriteIDForBallot(r.Ballot)
@@ -534,12 +540,12 @@ func (r *BatchRecordBuilder) ApplyWrite(v ProposedValue) vclock.Set {
 // HasWrite reports whether any call in the batch has written a value to r.
 func (r *BatchRecordBuilder) HasWrite() bool { return !r.lastValue.Dot.IsZero() }
 
-// BuildFinalRecord returns the record to send. HasWrite must be true. Each call whose write is included must call
-// Proposal.MarkWriteSent.
+// BuildFinalRecord returns the record to send. HasWrite must be true. The caller must call MarkWriteSent on the
+// Proposal of every write in the batch.
 func (r *BatchRecordBuilder) BuildFinalRecord() vclock.Set {
 	if r.Max().Stamp != r.ballot {
-		// The record must carry the promised ballot as its timestamp, but the last call that wrote was assigned a
-		// lower one. Write the same value again under the ballot. The version that callers see does not change.
+		// The record's timestamp must equal the promised ballot, but the batch's last write has a lower timestamp.
+		// Write the same value again under the ballot. The version that clients see does not change.
 		r.AssignNextCallTimestamp(0)
 		r.ApplyWrite(r.lastValue)
 	}

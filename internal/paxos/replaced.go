@@ -71,17 +71,17 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 		return false
 	}
 	h := decodeHeader(&reproposed)
-	// Check that the owner once held this value, by comparing the ballot that wrote the value with the owner's
-	// highest ballot. They must be equal. It is not enough for the owner's ballot to be higher, because owners can
-	// miss ballots.
+	// The value can have been replaced here only if this owner once held it. As proof, require that the owner's
+	// highest ballot is the ballot that wrote the value. A higher ballot proves nothing, because the owner may have
+	// missed the ballots before it.
 	var written uint64
 	if n := len(h.Receipts); n > 0 {
 		written = h.Receipts[n-1].Ballot
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// If the value is below the floor, a newer write has overwritten this owner's whole record. That does not prove
-	// that the value is obsolete, because the newer write may be a Paxos proposal that failed.
+	// If the value is below the floor, a newer write has overwritten this owner's whole record. That write may be a
+	// Paxos proposal that never got a majority, so the value may still be needed.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
@@ -110,14 +110,14 @@ func hasPaxosSiblingWithVersion(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && ToClientSibling(s).Dot == d })
 }
 
-// HasCausalWriteMissedBallot reports whether ownerRecord reflects a Paxos ballot that the causal write in writeRecord has not
-// seen (rule: missed-ballot). A ballot counts even if its value is gone from ownerRecord, because other owners may
-// still hold that value.
+// HasCausalWriteMissedBallot reports whether the causal write in writeRecord was made without seeing the highest
+// Paxos ballot in ownerRecord (rule: missed-ballot). The ballot counts even if its value is gone from ownerRecord,
+// because other owners may still hold that value.
 func HasCausalWriteMissedBallot(writeRecord, ownerRecord vclock.Set) bool {
 	ballot := highestBallot(ownerRecord.History)
 	if i := paxosSiblingIndex(ownerRecord); i >= 0 {
-		// The owner's highest ballot may have been pruned from its version vector. The sibling that Paxos wrote
-		// still has its ballot as its timestamp.
+		// The highest ballot may have been pruned from the version vector. Also check the sibling that Paxos wrote,
+		// whose timestamp is the ballot.
 		ballot = max(ballot, ownerRecord.Siblings[i].Dot.Stamp)
 	}
 	return ballot != 0 && !writeRecord.Contains(WriteIDForBallot(ballot))

@@ -36,9 +36,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 			q.ReplyWithStatus(replica.Stale)
 			return false
 		}
-		// Some of these records are so old that this node should already have them. Checking whether it has lost
-		// them needs disk reads, so switch to a worker goroutine. The goroutine that reads the connection must not
-		// block.
+		// If the batch has records that every owner should already hold, this node must check its disk for lost
+		// data. Do that on a worker, because the goroutine that reads the connection must not block.
 		if !q.IsOnWorker() && slices.ContainsFunc(b.Records, s.mustExistOnAllOwners) {
 			q.ServeOnWorker(r.serveRecordBatch)
 			return false
@@ -60,8 +59,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		}
 	}
 
-	// The reply needs the result of the WAL write and the flow-control credit, which may become known in either
-	// order. The reply function is called once for each, and sends the message on the second call.
+	// The response needs two things, which may become known in either order: the result of the WAL write, and the
+	// flow-control credit. reply is called once for each, and only the second call passes the response to done.
 	var p replica.BatchReply
 	var firstArrived atomic.Bool
 	reply := func() {
@@ -90,7 +89,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		r.sessions.findAndKeepAlive(b.Session, p.Credit.After, q.Deadline)
 	} else {
 		p.Credit = r.store.Throttle.GrantSenderCredit(job, len(q.Body), run.Since(began))
-		// This node has just told the sender to pause. Count hints as arriving until the pause ends, so that the
+		// The credit tells the sender to pause. Set the time of the last hint to the end of that pause, so that the
 		// silence is not mistaken for the end of hinted handoff.
 		r.lastHint.Store(began.Add(p.Credit.After).UnixNano())
 	}
@@ -128,8 +127,8 @@ func (r *Repair) storeAndRelayHints(q cluster.Request) {
 	}
 }
 
-// relayHintsToOwner passes a batch of hints on to another owner in this data centre. The node is nil if that owner
-// is down. done receives a status for each record, even after a failure.
+// relayHintsToOwner passes a batch of hints on to another owner in this data centre. The argument "to" is nil if
+// that owner is down. done receives a status for each record, even after a failure.
 func (r *Repair) relayHintsToOwner(to *cluster.Node, batch replica.Batch, deadline time.Time, done func(replica.BatchReply)) {
 	records := len(batch.Records)
 	answer := func(a cluster.Answer) {

@@ -87,8 +87,9 @@ func (r *Repair) recoverLostData() (retryAfter time.Duration) {
 	switch {
 	case !damage.NeedsRecovery():
 		if v != nil {
-			// If this node replaces a lost one, rebalancing may have delivered its last missing partition.
-			// Recompute which partitions must block writes, and end the replacement if none is left.
+			// A node that replaces a lost member blocks writes to the partitions that it still lacks. Rebalancing
+			// may have delivered the last of them, so update the set of blocked partitions. If the set is empty,
+			// this also marks the replacement as finished.
 			_ = damage.BlockWritesIfReplacingNode()
 		}
 		return 0
@@ -154,9 +155,9 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(DataLossEvent{Partitions: loss.Partitions})
 	}
-	// If the node has lost its metadata too, replace what it forgot with safe assumptions. It may have promised to
-	// reject old sloppy-quorum hints, so renew that promise. Any partition may have been waiting for repair, so
-	// schedule anti-entropy for all that it owns.
+	// If the node has lost its metadata too, assume the worst about what it forgot:
+	//   - It may have promised to reject sloppy-quorum hints up to some timestamp, so raise that timestamp again.
+	//   - It may have had pending repair requests, so schedule anti-entropy for every partition that it owns.
 	compensate := func(closed uint64) error {
 		if _, err := r.hints.RaiseClosedTimestamp(closed, r.requestDeadline()); err != nil {
 			return err
@@ -169,9 +170,9 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	return damage.ClearLossesOfUnownedPartitions()
 }
 
-// recoverPartitionGroup recovers partitions that have the same owners. If this node still has a partition's tombstone
-// GC horizon, only the records newer than the horizon need comparing. Those partitions are quick to recover, so
-// they go first.
+// recoverPartitionGroup recovers partitions that have the same owners. It starts with the partitions whose
+// tombstone GC horizon was not reset by the data loss. They are quick to recover, because only the records newer
+// than the horizon need comparing.
 func (r *Repair) recoverPartitionGroup(v *cluster.View, g cluster.Group, loss store.DataLoss) error {
 	recoverWhere := func(horizonKept bool) error {
 		part := g
@@ -262,7 +263,8 @@ type recoverySources struct {
 	unreachableErr error
 	// expelled is set if one of the owners was removed from the cluster by a forced recovery.
 	expelled bool
-	// onlyUnsynced holds the partitions in which no owner is known to have lost data that was synced to disk.
+	// onlyUnsynced holds the partitions in which all known losses, at any owner, are of writes that had not been
+	// synced to disk yet.
 	onlyUnsynced ring.Set
 }
 

@@ -86,8 +86,8 @@ type clientConn struct {
 	subscription   atomic.Pointer[watchSubscription]
 	readBudget     *room.Budget
 	sizeEstimate   atomic.Int64 // expected size in bytes of the next value read
-	// blockedReplies counts the replies that found the send queue full. They retry one at a time, holding
-	// replyTurn.
+	// blockedReplies counts the replies that are waiting for room in the send queue. The semaphore replyTurn lets
+	// only one of them retry at a time.
 	blockedReplies atomic.Int64
 	replyTurn      run.Semaphore
 }

@@ -15,19 +15,21 @@ import (
 const keyStaleDir = "node/older"
 
 // A staleDirState is saved when the data directory turns out to be an outdated copy. It preserves the tombstone GC
-// horizons, which recovery is about to reset. If all replicas are outdated copies, recovery is impossible, and
-// Restore needs the horizons to tell deleted keys from missing keys.
+// horizons, which are reset while the node recovers from its peers.
+//
+// If all replicas are outdated copies, no node can recover that way, and the copies must be merged with Restore.
+// Restore needs the horizons to tell whether an absent key was deleted or never received.
 //
 // It is encoded as 8-byte numbers: one horizon per partition, followed by the staleMarkers.
 type staleDirState struct {
 	horizons []uint64
-	// staleMarkers holds the IDs (lsm.Range.File) of the ranges that were marked as damaged only because the
-	// directory is an outdated copy, and not because a file was lost.
+	// An outdated directory is marked as damaged in order to trigger recovery. staleMarkers holds the IDs of those
+	// marks (lsm.Range.File), to distinguish them from the damage that a lost file causes.
 	staleMarkers []uint64
 }
 
-// loadStaleDirState reads the tombstone GC horizons and damage markers that were saved when the data directory was
-// found to be an outdated copy. If none were saved, it returns a horizon of 0 for each partition.
+// loadStaleDirState reads the state that was saved when the data directory was found to be an outdated copy. If
+// none was saved, it returns a horizon of 0 for each partition.
 func (s *Store) loadStaleDirState() staleDirState {
 	n := s.Place().Ring.Partitions()
 	var words []uint64
@@ -57,10 +59,10 @@ func (f staleDirState) rangesWithRealDataLoss(damaged []lsm.Range) []lsm.Range {
 // lastValidGCHorizons returns, for each partition, the timestamp up to which this directory has seen every write. A
 // key that was written by then and is absent here must have been deleted.
 //
-// The timestamp is:
-//   - 0, if the partition has lost data.
-//   - The tombstone GC horizon saved by markDirectoryStale, if the partition is still an outdated copy.
-//   - The current tombstone GC horizon otherwise.
+// The timestamp is normally the current tombstone GC horizon, with two exceptions:
+//   - If the partition has lost data, it is 0.
+//   - If the directory was found to be an outdated copy and the partition has not been recovered yet, it is the
+//     horizon that markDirectoryStale saved.
 func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	place := s.Place()
 	former := s.loadStaleDirState()
@@ -77,12 +79,12 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	return former.horizons
 }
 
-// LastValidGCHorizons returns the tombstone GC horizons to send to peers. A peer uses them to check whether its
-// data directory is an old copy.
+// LastValidGCHorizons returns the tombstone GC horizons to send to peers. Each peer uses them to check whether its
+// own data directory is an old copy.
 //
-// If this node's directory is itself an old copy, recovery resets its horizons to 0. The result then holds the
-// earlier values. Sending 0 would let a peer with an even older copy pass the check and become a source for
-// recovery.
+// If this node's directory is an old copy too, recovery resets the horizons to 0. LastValidGCHorizons then returns
+// the horizons from before the reset. Sending 0 would let a peer with an even older copy pass the check and become
+// a source for recovery.
 func (h *GCHorizons) LastValidGCHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
@@ -91,8 +93,8 @@ func (h *GCHorizons) LastValidGCHorizons() []vclock.Dot {
 	return horizons
 }
 
-// partitionsMissingSyncedData returns the partitions that have lost synced data, as opposed to being stale or missing unsynced
-// writes.
+// partitionsMissingSyncedData returns the partitions that have lost data which was already synced to disk. An
+// outdated copy of the directory does not count as such a loss.
 func (s *Store) partitionsMissingSyncedData(damaged []lsm.Range) ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
 	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().rangesWithRealDataLoss(damaged), unsynced))
@@ -104,9 +106,9 @@ func (s *Store) markDirectoryStale() error {
 	before := s.tree.Damaged()
 	next := staleDirState{horizons: s.lastValidGCHorizons(before)}
 	if s.Place().Alone() {
-		// This copy of the directory was made before any other member joined, so discard its GC horizons. The other
-		// members may have accepted writes below those horizons that this node never saw. A key that is absent
-		// below the horizon counts as deleted, so those writes would be mistaken for deleted keys.
+		// This copy of the directory was made before any other member joined, so discard its GC horizons. A horizon
+		// claims that this node has seen every older write, but the other members may have accepted older writes
+		// since. Their keys are absent here, and would be mistaken for deleted keys.
 		clear(next.horizons)
 	}
 	if err := s.tree.Doubt(0, LastToken, false); err != nil {
@@ -120,9 +122,9 @@ func (s *Store) markDirectoryStale() error {
 		}
 	}
 	if len(added) != 1 {
-		// Marking the directory as outdated should have added exactly one damaged range. A second range may come
-		// from a file that was lost at the same moment. There is no way to tell which range is which, so treat all
-		// of them as real data loss.
+		// Doubt should have added exactly one entry to the engine's list of damaged ranges. A second entry may come
+		// from a file that was lost at the same moment. The entries cannot be told apart, so treat all of them as
+		// real data loss.
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)

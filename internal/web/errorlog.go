@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// handshakeLogInterval is the minimum time between log lines about failed TLS handshakes or accepts, which anyone
-// can cause.
+// handshakeLogInterval is the minimum time between log lines about failures to accept a connection or to complete a
+// TLS handshake. Any unauthenticated client can cause such failures.
 const handshakeLogInterval = time.Minute
 
 // ErrorLog returns a logger for http.Server.ErrorLog. Unauthenticated clients cannot flood it, and a slow log

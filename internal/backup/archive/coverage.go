@@ -9,10 +9,12 @@ import (
 // This file computes which times the archive covers, that is, can restore (rule: archive-covers). It uses only
 // headers in memory.
 //
-// The state of a partition at the time T is a base backup, merged with the records above the base's horizon that
-// the owners had logged by T. The partition's history is a sequence of ownership intervals, during each of which
-// its owners stay the same (interval.go). An acknowledged write was logged by a majority of one interval's owners,
-// so every read quorum of these owners has it. The archive can contain an owner's data for an interval in two ways
+// To restore a partition to the time T, a base backup is merged with the records that the owners had logged by T
+// and that are newer than the backup's tombstone GC horizon.
+//
+// The partition's history is divided into ownership intervals, which are periods without a change of owners
+// (interval.go). A write is acknowledged once a majority of the owners has logged it, so every read quorum of that
+// interval's owners has the write. For each owner and interval, the archive may contain either of the following
 // (chain.go):
 //
 //	held    everything that the owner held above the horizon, including data from earlier intervals
@@ -85,15 +87,17 @@ type baseBackup struct {
 	// ended is when the backup finished, in Unix milliseconds.
 	ended int64
 	// complete holds each time T for which this base backup and the later uploads contain all writes acknowledged
-	// by T. covered is the part of complete that can be restored. It excludes the times before the backup finished.
+	// by T. covered holds the same times, except those before the backup finished. The backup can be used to
+	// restore only to a time in covered.
 	complete, covered Spans
 	// caughtUpOwners lists the UIDs of the current owners whose data is fully archived, from this base backup up to
 	// their newest log segment.
 	caughtUpOwners []uint64
 }
 
-// newPartitionSetCoverage computes the times to which the partition can be restored. placements lists, in ascending order,
-// the archived epochs in which the owners of any partition changed.
+// newPartitionSetCoverage computes the times to which a set of partitions can be restored. The given partition
+// represents the whole set. placements lists the epochs in which the archive knows of a change of any partition's
+// owners, in ascending order.
 func (h *History) newPartitionSetCoverage(partition int, placements []uint64) *partitionSetCoverage {
 	c := &partitionSetCoverage{history: h, partition: partition}
 	for _, number := range placements {
@@ -153,8 +157,8 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 		// yet, so no owner's log is needed.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
 	}
-	// Visit each period in which the owners stayed the same, oldest first. Track the times to which a restore would
-	// lose no write from the periods visited so far. At the start, that is all times.
+	// Visit the ownership intervals from oldest to newest. A time is in noneMissing if a restore to that time would
+	// include all the writes that it needs from the intervals visited so far. Initially, every time qualifies.
 	noneMissing := spanBetween(0, never)
 	for i := range c.intervals {
 		t := &c.intervals[i]
@@ -173,8 +177,8 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 			noneMissing = nil
 		}
 
-		// After a change of owners, which begins a new interval, the owners' logs suffice only if all writes from
-		// before the change are archived too:
+		// Each change of owners begins a new interval. The logs of that interval are enough for a restore only if
+		// the archive also has all writes from before the change. For example:
 		//
 		//   1. A and B acknowledge a write, and crash before they upload it.
 		//   2. A new interval begins. The owners have the write on their disks, and do not log it again.
@@ -182,15 +186,15 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.fullyArchivedSpansPerOwner(t, b, assumed)
-		// Check whether the archive has every write that was acknowledged before this change of owners. In that
-		// case noneMissing extends to the largest possible time, the constant never.
+		// Check whether the archive has every write that was acknowledged before this change of owners. If so,
+		// noneMissing has no upper limit. (The constant "never" is the largest possible time.)
 		earlierWritesArchived := noneMissing.contains(never)
 		caughtUp = c.caughtUpOwners(t, held, logged, earlierWritesArchived)
 		noneMissing = union(c.spansArchivedByReadQuorum(t.epoch.Ring, held),
 			intersection(c.spansArchivedByReadQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced {
-			// An owner was removed by force, so the cluster may have lost acknowledged writes that the archive
-			// still has. Treat these times as not restorable, or a restore would bring those writes back.
+			// An owner was removed by force in this interval, so the cluster may have discarded acknowledged
+			// writes. A restore could bring them back from the archive, so treat the interval as not restorable.
 			noneMissing = nil
 		}
 		complete = union(complete, intersection(noneMissing, c.spansOfDefiniteOwnership(i, assumed)))
@@ -198,10 +202,11 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 	return complete, caughtUp
 }
 
-// fullyArchivedSpansPerOwner returns the times for which each owner's data can be rebuilt from the archive. Both
-// maps are keyed by the owner's member index.
-//   - At the times in held, everything on the owner's disk can be rebuilt.
-//   - At the times in logged, at least the writes that it received during the ownership interval t can be rebuilt.
+// fullyArchivedSpansPerOwner reports which past states of each owner the archive can reproduce. Both maps are keyed
+// by the owner's member index.
+//   - A time T is in held if the archive can reproduce everything that was on the owner's disk at T.
+//   - T is in logged if the archive has at least the writes that the owner received in the ownership interval t, up
+//     to T.
 func (c *partitionSetCoverage) fullyArchivedSpansPerOwner(
 	t *ownershipInterval, b *baseBackup, assumed idleNodeAssumption,
 ) (held, logged map[int32]Spans) {
@@ -213,9 +218,9 @@ func (c *partitionSetCoverage) fullyArchivedSpansPerOwner(
 	return held, logged
 }
 
-// caughtUpOwners returns the owners whose data is fully archived up to their newest log segment. Normally the
-// archive must have everything on the owner's disk. If earlierWritesArchived is set, it needs only the writes that
-// the owner received during the interval t.
+// caughtUpOwners returns the owners whose disk contents the archive can reproduce, as of the end of their newest
+// log segment. If earlierWritesArchived is set, an owner also qualifies if the archive has just the writes that the
+// owner received during the ownership interval t.
 func (c *partitionSetCoverage) caughtUpOwners(
 	t *ownershipInterval, held, logged map[int32]Spans, earlierWritesArchived bool,
 ) (uids []uint64) {
@@ -231,9 +236,9 @@ func (c *partitionSetCoverage) caughtUpOwners(
 	return uids
 }
 
-// spansArchivedByReadQuorum returns the times that a read quorum of owners has archived, given the times that each owner
-// has archived. It requires a quorum both overall and in each data centre, because fewer owners may all have missed
-// a write:
+// spansArchivedByReadQuorum returns each time T for which the archive has the data of a read quorum of owners as of
+// T. timesByOwner gives those times for each single owner. A quorum is required both overall and in each data
+// centre, because fewer owners may all have missed a write:
 //
 //  1. A and B acknowledge a write, which C misses.
 //  2. C uploads a log segment that ends after the write, and does not have it.

@@ -36,8 +36,8 @@ type bucketRequest struct {
 	// retried after a timeout. If the retry succeeded, the caller could reuse the buffer while the first attempt is
 	// still reading it.
 	borrowsBuffer bool
-	// minStep gives a retry more time after an attempt has timed out. The time allowed for the transfer is doubled
-	// at least this many times.
+	// minStep is the lowest backoff level for this request. Each level doubles the time allowed for the transfer.
+	// minStep is raised after a timeout on a slow link, so that the retry gets more time.
 	minStep pace.BackoffLevel
 }
 

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxPageBytes limits the size of a page. A page can hold both copied SSTable blocks and individual records, so
-	// the limit is well above the size of the largest record.
+	// maxPageBytes limits the size of a page. It leaves room for copied SSTable blocks in addition to the largest
+	// possible record.
 	maxPageBytes    = 2 * store.MaxRecordBytes
 	maxHeaderBytes  = 8 << 20
 	maxObjectBytes  = 2 * maxPageBytes
@@ -87,8 +87,8 @@ type Header struct {
 	Index []byte       `json:"index,omitempty"`
 }
 
-// An EpochMarker records the time from which a node was in an epoch. Epoch 0 means that the node was not a member
-// yet.
+// An EpochMarker says which membership epoch a node was in, starting at Time. Epoch 0 means that the node was not a
+// member yet.
 type EpochMarker struct {
 	Time      int64  `json:"time"`
 	Epoch     uint64 `json:"epoch"`
@@ -101,11 +101,11 @@ type PartitionRange struct {
 	Last  int `json:"last"`
 	// Horizon is a timestamp whose meaning depends on the kind of backup:
 	//   - A base backup contains every write up to Horizon, which is the partitions' tombstone GC horizon.
-	//   - An incremental backup contains all of its node's records that are newer than Horizon. Only records that
-	//     the node logged during the backup's own time span may be missing.
+	//   - An incremental backup contains its node's records that are newer than Horizon, except perhaps those
+	//     logged between the backup's start and end times.
 	Horizon uint64 `json:"floor"`
-	// FillsLogGap is set if this incremental backup fills the gap in its node's archived log that began at
-	// Header.GapFrom.
+	// FillsLogGap is set if this incremental backup makes up for a part of the node's log that was not archived.
+	// The missing part begins at Header.GapFrom.
 	FillsLogGap bool `json:"bridges,omitempty"`
 }
 
@@ -125,8 +125,8 @@ func (h *Header) IsFromLegacyVersion() bool { return h.RunID == 0 }
 // ClusterIDOf returns the ID of the epoch's cluster, formatted as in object names.
 func ClusterIDOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
 
-// LastOwnershipChangeEpoch returns the number of the last epoch, up to e, in which the owners of any partition
-// changed. The archive uses it to identify an assignment of partitions to nodes.
+// LastOwnershipChangeEpoch returns the number of the epoch in which a partition last changed owners. That is e
+// itself or an earlier epoch. The archive uses the number to identify an assignment of partitions to nodes.
 func LastOwnershipChangeEpoch(e *topology.Epoch) (number uint64) {
 	for p := range e.Ring.Partitions() {
 		number = max(number, e.Ring.Changed(p))

@@ -89,9 +89,9 @@ func (r *Restorer) warnIfRestoreSourceUnused() {
 	}
 }
 
-// CheckNoStaleRestoreSettings returns an error if a running cluster is still configured to restore a fixed time or an
-// earlier cluster. If all nodes ever started with empty disks, they would restore that state and lose all later
-// writes.
+// CheckNoStaleRestoreSettings returns an error if the cluster is running but RestoreFrom.At or
+// RestoreFrom.ClusterID is still set. If all nodes ever started with empty disks, they would restore the old state
+// that these settings select, and lose all later writes.
 func (r *Restorer) CheckNoStaleRestoreSettings() error {
 	const danger = "if all nodes ever start empty, they go back there and lose all later writes; " +
 		"remove it from the settings, and restart the nodes"
@@ -298,8 +298,8 @@ func formatRanges(numbers []int) string {
 	return strings.Join(all, ", ")
 }
 
-// PartialRestoreWarning describes the data that a partial restore by this process has left out. It returns "" if
-// nothing is missing up to the restored time.
+// PartialRestoreWarning returns a warning that lists the partitions which this process may have restored
+// incompletely, or "" if there are none.
 func (r *Restorer) PartialRestoreWarning() string { return *cmp.Or(r.partialWarning.Load(), new("")) }
 
 func (l *partitionLoader) loadFromArchiveView(ctx context.Context, toLoad ring.Set) error {

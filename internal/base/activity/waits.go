@@ -68,7 +68,7 @@ type recordedWait struct {
 	from, to time.Time
 }
 
-// RecordIfLong records a wait on key that has just ended, if it lasted at least MinWait.
+// RecordIfLong is like Record, but ignores waits shorter than MinWait.
 func (w *WaitLog) RecordIfLong(key string, cause WaitCause, waitStart time.Time) {
 	if run.Since(waitStart) >= MinWait {
 		w.Record(key, cause, waitStart)
@@ -140,8 +140,8 @@ func MainDelayCauses(callDuration time.Duration, delays []Delay) (names []string
 	slices.SortStableFunc(sums, func(a, b Delay) int { return cmp.Compare(b.Took, a.Took) })
 	sums = slices.DeleteFunc(sums, func(sum Delay) bool { return sum.Took <= callDuration/5 })
 	for _, sum := range sums {
-		// A late Paxos promise means either contention on the key or a slow member. If the member is listed as slow
-		// anyway, leave out this ambiguous cause.
+		// A wait for a Paxos promise is ambiguous: the key may be contended, or the member slow. Omit this cause if
+		// another cause in the result already blames the same member.
 		member := sum.Cause.member
 		isSlowMember := slices.ContainsFunc(sums, func(other Delay) bool { return other.Cause == WaitingForMember(member) })
 		if sum.Cause != WaitingForPaxosPromise(member) || !isSlowMember {

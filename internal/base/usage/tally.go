@@ -24,8 +24,8 @@ const (
 	maxPrefixBytes = 384 << 10
 	prefixOverhead = 64
 	// maxExactPrefixBytes limits the memory for per-prefix totals when all keys are counted rather than sampled. It
-	// allows about 100,000 prefixes. Members send their totals in smaller pages, so only the merged result can
-	// reach this limit.
+	// allows about 100,000 prefixes. It matters only when results are merged, because a single member's scan stops
+	// at the lower limit partPrefixBytes.
 	maxExactPrefixBytes = 8 << 20
 	// An exact count of keys is returned in pages. A member ends a page once its per-prefix totals use more than
 	// partPrefixBytes of memory.
@@ -43,8 +43,8 @@ type Tally struct {
 	dropped     report.Size // the total size of the prefixes that were evicted to save memory
 	keys        []report.NamedSize
 	minKeyBytes int64 // a key must be larger than this to enter the list of the largest keys
-	// groups holds the sizes of key groups in scan order. The first and last are never evicted as too small,
-	// because the scan of a neighboring range may find more of their keys.
+	// groups holds the sizes of key groups, in scan order. Small groups are dropped to save memory. The first and
+	// last groups are always kept, because they may have more keys outside the scanned range.
 	groups []KeyGroupSize
 }
 
@@ -198,8 +198,8 @@ func (t *Tally) keepLargestKeyGroups(limit int) {
 	t.groups = merged
 }
 
-// CorrectLargestGroupSizes keeps only the maxLargest largest key groups. It calls the given function for each,
-// largest first, and stores the result as the group's size.
+// CorrectLargestGroupSizes replaces the sampled sizes of the largest key groups with better estimates, which the
+// given function supplies. It visits up to maxLargest groups, largest first, and discards the rest.
 func (t *Tally) CorrectLargestGroupSizes(correct func(KeyGroupSize) report.Size) {
 	t.keepLargestKeyGroups(maxSampledGroups)
 	slices.SortFunc(t.groups, func(a, b KeyGroupSize) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })

@@ -15,8 +15,8 @@ import (
 // MaxWaiters is the maximum number of calls that may wait for one key.
 const MaxWaiters = 4096
 
-// reserveDivisor sets the fraction of a waiter's remaining time (1/reserveDivisor) that is reserved for its work
-// after the lock, such as sending its write.
+// A call still has work to do after it releases a lock, such as sending its write. 1/reserveDivisor of its
+// remaining time is reserved for that work.
 const reserveDivisor = 8
 
 // maxSpareLocks is the maximum number of unused locks that are kept for reuse.
@@ -24,9 +24,9 @@ const maxSpareLocks = 256
 
 // Locks is a set of per-key locks. Callers hold a lock across a disk sync.
 //
-// A lock is granted in arrival order, but waiters with too little time left are skipped. A waiter needs twice as
-// long as the previous holder took, plus a reserve for its work after the lock. Without this rule, every call on an
-// overloaded key would get the lock too late to finish.
+// A lock is granted in arrival order, but waiters that are too close to their deadline are skipped. Otherwise every
+// call on an overloaded key would get the lock too late to finish. A waiter must have twice as much time left as
+// the previous holder took, plus some time to finish its call after unlocking.
 type Locks struct {
 	mu struct {
 		sync.Mutex

@@ -34,8 +34,8 @@ func pollInterval(waited time.Duration) time.Duration {
 	return min(max(waited/8, minPollInterval), maxPollInterval)
 }
 
-// driveLoop advances membership changes by proposing one epoch after another. It sleeps while no change is in
-// progress, unless the cluster chooses automatically which members store data.
+// driveLoop advances membership changes by proposing one epoch after another. It normally sleeps between changes.
+// If the cluster chooses its owners automatically, the loop keeps polling instead.
 func (m *Mover) driveLoop() {
 	var epoch uint64
 	var learned time.Time
@@ -76,8 +76,9 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 	s := m.pollMembers(m.life.Context(), v)
 	switch next, _, err := s.planOwnersAndStandbys(); {
 	case next != nil && !v.Roles:
-		// This epoch is the first to divide the members into owners and standbys, so it also upgrades the cluster's
-		// format. If a member's software is too old for that, continue below without assigning those roles.
+		// The cluster is dividing its members into owners and standbys for the first time, which requires a newer
+		// cluster format. If a member's software is too old for that format, go on to compute an epoch without
+		// those roles.
 		err = m.cluster.ProposeEpoch(m.life.Context(), v, next)
 		if !errors.Is(err, topology.ErrOlderMembers) {
 			return nil
@@ -96,9 +97,9 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 			return nil
 		}
 	}
-	// Compute the next epoch. If it starts a move, the new owners will reject writes older than the timestamp
-	// passed here, which lies one request timeout in the past. That is late enough to keep old writes from
-	// resurrecting purged keys, and early enough to admit all writes still in flight.
+	// Compute the next epoch. If it starts a move, the new owners will reject writes older than a cutoff, so that
+	// old writes cannot resurrect purged keys. Set the cutoff to one request timeout ago, which admits all writes
+	// that are still in flight.
 	next, _ := v.Advance(s.reports, m.store.Clock.TimestampAtNowPlus(-m.life.MaxRequest))
 	if next != nil && s.shouldDelayDataHandover(next) {
 		next = nil
@@ -131,9 +132,9 @@ func rankAmongProposers(v *cluster.View) int {
 	return -1
 }
 
-// epochResumingDeferredJoins cleans up after an abandoned membership change. Such a change makes its new nodes
-// wait, so that they can join together. The returned epoch lets them join on their own. It is nil if no node was
-// left waiting.
+// epochResumingDeferredJoins returns an epoch that releases the nodes left waiting by an abandoned membership
+// change, or nil if there are none. A change that adds nodes puts their joins on hold, so that they can join
+// together. Once released, each node joins on its own.
 func (m *Mover) epochResumingDeferredJoins(v *cluster.View) (next *topology.Epoch) {
 	own := joinsDeferredByThisNode(v)
 	m.mu.Lock()

@@ -69,9 +69,9 @@ const (
 // emptyPageBytes is the encoded size of a streamed page without records.
 var emptyPageBytes = len(new(replica.Pulled).AppendHead(nil, 0))
 
-// EstimateReplicaReductionCost estimates the extra work when a rebalancing reduces a partition's number of replicas.
-// Each remaining replica must then ask the others for writes that it has missed. The results are the number of such
-// replicas and the minimum size of the replies, which is one empty page each.
+// EstimateReplicaReductionCost estimates the extra work when a rebalancing reduces a partition's number of
+// replicas. Each remaining replica must then ask the other owners for writes that it has missed. The results are
+// the number of replicas that must ask, and the total size of the replies if no write was missed.
 func EstimateReplicaReductionCost(next *topology.Epoch) (replicas int, bytes int64) {
 	for p := range next.Ring.Partitions() {
 		owners := next.Ring.Owners(p)

@@ -27,11 +27,11 @@ const maxRecentRecordBytes = 16 << 20
 
 // A RebuildJob describes lost partitions to recover by streaming.
 type RebuildJob struct {
-	// Sources maps each partition to the UIDs of the intact owners to stream it from. Loss.UpTo is the newest
-	// timestamp that this node may have lost. Before the rebuild starts, the sources must stop accepting writes at
-	// or below that timestamp.
+	// Sources maps each partition to the UIDs of the intact owners to stream it from.
 	Sources map[int][]uint64
-	Loss    store.DataLoss
+	// Loss describes the lost data, whose timestamps are at most Loss.UpTo. Before the rebuild starts, the sources
+	// must stop accepting writes at or below that timestamp.
+	Loss store.DataLoss
 	// Began holds the membership epoch and this node's count of data losses when the job began. The rebuild fails
 	// if either changes. Set it before asking the sources to stop accepting writes up to Loss.UpTo.
 	Began store.EpochAndLossCount
@@ -71,8 +71,8 @@ func (m *Mover) Rebuild(v *cluster.View, job *RebuildJob) error {
 }
 
 // ResetRebuildProgress makes the next Rebuild stream the partitions from the beginning. Call it before running
-// anti-entropy on them, which may bring deleted values back from a damaged owner. Rebuild removes such values as it
-// streams, so a resumed Rebuild would miss some.
+// anti-entropy on them, which may bring deleted values back from a damaged owner. Rebuild removes such values only
+// from the ranges that it streams, so it must not skip the ranges that it finished earlier.
 func (m *Mover) ResetRebuildProgress(partitions ring.Set) {
 	for p := range partitions.All() {
 		delete(m.rebuildPass.cursors, p)
@@ -158,8 +158,8 @@ type recentRecordBuffer struct {
 }
 
 // tryAdd buffers a copy of r if r is recent and the buffer has room, and reports whether it did. horizon is the
-// tombstone GC horizon of r's partition. All partitions seen so far share one cutoff for "recent", which is the
-// lowest of their horizons.
+// tombstone GC horizon of r's partition. A record is recent if it is newer than the lowest horizon passed to tryAdd
+// so far. If that horizon is 0, nothing is buffered.
 func (u *recentRecordBuffer) tryAdd(r *replica.KeyRecord, horizon uint64) bool {
 	u.minHorizon = min(u.minHorizon, horizon)
 	aboveHorizon := u.minHorizon > 0 && r.Dot.Stamp > u.minHorizon
@@ -225,7 +225,7 @@ func (x *partitionStreamer) addTombstonesForPurgedKeys(pg *streamedPage, lo uint
 	return pg.mergeRecords(deletes, end)
 }
 
-// findRecord returns the page's record for rec's key, or the zero Record.
+// findRecord looks up rec.Key in the page. It returns the zero Record if the key is absent.
 func (pg *streamedPage) findRecord(rec lsm.Record) replica.Record {
 	i, found := slices.BinarySearchFunc(pg.records, rec.Key, func(r replica.KeyRecord, key []byte) int {
 		return store.CompareKeys(r.Key, key)

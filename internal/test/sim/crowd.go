@@ -45,9 +45,9 @@ func (w *RandomClients) Start(n int) {
 		w.clients.Go(func() {
 			rng := rand.New(rand.NewPCG(w.C.Seed, uint64(turn)<<32|uint64(client)))
 			ctx := kvtest.WithClient(ctx, client)
-			// After a write of unknown outcome to its single-writer key, a client must read that key before writing
-			// again. Otherwise the linearizability checker would skip the key. A restarted client does not remember
-			// its last write, so it treats the outcome as unknown.
+			// With SingleWriterKeys, each client has a key that only it writes. If such a write has an unknown
+			// outcome, the client must read the key before writing again, or the linearizability checker would skip
+			// the key. A restarted client does not remember its last write, so it treats the outcome as unknown.
 			outcomeUnknown := turn > 0
 			for i := turn << 16; !w.stopping.Load(); i++ {
 				time.Sleep(time.Duration(rng.ExpFloat64() * float64(w.ThinkTime)))
