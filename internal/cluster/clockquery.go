@@ -14,9 +14,11 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// This file implements OpClock, with which a node asks a member for its time. The request also carries a timestamp
-// that the sender has saved on disk (Clock.MinStampAfterRestart). The member returns the highest such timestamp from the
-// sender's earlier runs, so the sender notices if its disk was rolled back.
+// This file implements OpClock, with which a node asks a member for its time.
+//
+// OpClock also detects a disk that was rolled back. Each request carries a timestamp that the sender has saved on
+// disk (Clock.MinStampAfterRestart). The member remembers it for each run of the sender's process, and replies with
+// the highest one from earlier runs. The sender compares that with what it found on its disk.
 //
 // Each field is 8 bytes long. The fields in brackets make up the long form, which version 0.1.0 does not know. A
 // one-byte request is a health probe (see health.go).
@@ -104,9 +106,9 @@ func (c *clockMonitor) recordTimeReply(id string, body []byte, roundTrip time.Du
 		c.recordReading(id, r)
 		return
 	}
-	// The peer remembers a later timestamp from this node than the data directory holds, so the directory is an old
-	// copy. Mark it as stale before recording the reply. Otherwise the reply could complete the majority that makes
-	// this node ready, and the node would serve old data.
+	// This node once reported a timestamp to the peer that is later than the one in its data directory, so the
+	// directory is an old copy. Mark the directory as stale before recording the reply. Otherwise the reply could
+	// complete the majority that makes this node ready, and the node would serve old data.
 	c.cluster.life.Workers.TryGo(func() {
 		if c.cluster.store.Damage.MarkStaleDirectory("another member knows of later writes") == nil {
 			c.recordReading(id, r)
@@ -196,16 +198,16 @@ const (
 	sampleSize  = 4
 )
 
-// A clockPollRotation tracks the rotation in which the voters' clocks are polled. It is guarded by clockMonitor.mu.
+// A clockPollRotation tracks which voters to ask for their time next. It is guarded by clockMonitor.mu.
 type clockPollRotation struct {
-	// order holds the member indexes in polling order. It is shuffled so that each sample has independent clocks:
-	// adjacent members often share a zone and a time server.
+	// order holds the member indexes in polling order. Adjacent members often share a zone and a time server, so
+	// the order is shuffled to avoid polling them together.
 	order []int
 	next  int
 	// lastSampledAt is the last time that only a subset of the voters was polled.
 	lastSampledAt time.Time
 	// polledAt records when each voter, dead or alive, was last picked for polling. rejectedAt records when each
-	// voter last rejected this node because another process uses its ID. Both are keyed by node ID, and their
+	// voter last replied that another process is using this node's ID. Both are keyed by the voter's ID, and their
 	// entries expire after a few gossip intervals.
 	polledAt, rejectedAt map[string]time.Time
 }

@@ -57,9 +57,9 @@ type relayMatcher struct {
 	}
 }
 
-// An waitingRelayMessage holds the first of the two messages that an owner needs to execute a relayed write,
-// until the second arrives. It is either the write itself, prefixed with its operation code, or the coordinator's
-// request for the result.
+// A waitingRelayMessage holds the first of the two messages that an owner needs to execute a relayed write, until
+// the second arrives. It is either the write itself, prefixed with its operation code, or the coordinator's request
+// for the result.
 type waitingRelayMessage struct {
 	resultRequest Request
 	request       []byte
@@ -97,8 +97,8 @@ func (rs *relayMatcher) serveRelay(r Request) {
 	}
 	for uid := range slices.Chunk(owners, 8) {
 		if n := rs.cluster.View().LivePeer(uint64At(uid, 0)); n != nil {
-			// Ignore a failure. The owner will tell the coordinator that the write did not arrive, and the
-			// coordinator then sends it directly.
+			// It is safe to ignore a failure to forward the write. Node n will report that the write did not
+			// arrive, and the coordinator will then send it to n directly.
 			_ = n.Peer.Send(opForward, slices.Concat(label, uid), request[8:])
 		}
 	}

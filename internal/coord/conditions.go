@@ -187,8 +187,8 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	case len(alive) == 0 && !newest.Tombstone:
 		return false
 	case len(alive) == 0 && siblings.AllExpired(set, endOfTime):
-		// The newest write is a delete, but a concurrent value survived it and has since expired. Expiry counts as
-		// a change, so the caller's version is out of date.
+		// The key holds a tombstone and a concurrent value that has expired. Expiry counts as a change, so the
+		// caller's version is out of date.
 		return false
 	case set.IsPlain() && !mayNameNoOp:
 		return v.Max() == newest.Dot
@@ -215,8 +215,8 @@ func (p *strongPut) decideWrite(set vclock.Set, now time.Time) strongCallIntent 
 		if len(alive) > 1 {
 			state, _ := siblings.MergeCRDTs(alive) // checkCondition has verified that they merge
 			value.Value = state.Append(nil)
-			// Give the merged value a new version. If it kept one sibling's version, a caller that had read only
-			// that sibling would appear to have seen them all.
+			// Clear the dot, so that Paxos gives the merged value a new version. If the value kept one sibling's
+			// version, a caller that had read only that sibling would appear to have seen them all.
 			value.Dot = vclock.Dot{}
 		}
 	case w.KeepTTL && len(alive) > 0:

@@ -100,8 +100,8 @@ func (c *strongCall) errorFromBatchFailure(err error) error {
 	f.Level = c.failure.Level
 	f.Unknown = c.failure.Unknown
 	if f.Kind == errs.Partial && f.Cause != nil {
-		// errs.Partial means that some call in the batch may have been applied, which need not be true of this
-		// call. Go back to the underlying error.
+		// Replace errs.Partial with its cause. Partial says that some call in the batch may have been applied, but
+		// that may have been a different call.
 		f.Kind = f.Cause
 		f.Cause = nil
 	}

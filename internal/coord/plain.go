@@ -23,8 +23,8 @@ type plainWrite struct {
 	state         paxos.WriteState
 	mayBeStored   bool // some owners may already have the write
 	ballotRetries int
-	// conflictBegan is when the coordinator first had to check whether the write took effect, or zero. It is used
-	// to limit the time spent on retries before the write falls back to Paxos.
+	// conflictBegan is when an attempt first left it unclear whether the write took effect, or zero. If the retries
+	// go on for too long after this time, the write falls back to Paxos.
 	conflictBegan time.Time
 
 	// sent is the record that is sent to the owners. It is zero until the write has a timestamp. A retry with a new
@@ -38,9 +38,9 @@ type plainWrite struct {
 	// effect.
 	held vclock.Set
 
-	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. They cannot
-	// force another retry by reporting a newer write (rule: superseded). Such a write must be concurrent with this
-	// call, so the two may take effect in either order.
+	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. If one of them
+	// now reports a newer write, no retry is needed (rule: superseded). That write is concurrent with this call, so
+	// the two may take effect in either order.
 	responders      []uint64
 	respondersEpoch uint64
 }
@@ -114,9 +114,8 @@ func (c *Coordinator) sendPlainWrite(
 	}
 	switch {
 	case w.state == paxos.Tracing:
-		// Normally, if an owner has answered an earlier attempt, its "superseded" reply counts as an
-		// acknowledgement. Turn that off, because this attempt needs those replies to learn whether readers could
-		// have seen the write.
+		// This attempt asks the owners whether readers could have seen the write. Treat all owners as not having
+		// answered before. Otherwise a reply that reports a newer write would simply count as an acknowledgement.
 		heard = 0
 	case paxos.RetryClassOfWrite(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -128,9 +127,9 @@ func (c *Coordinator) sendPlainWrite(
 	return out, nil
 }
 
-// hasPromisedHigherBallot reports whether this node has promised a Paxos ballot above w's timestamp. The ballot's
-// proposer may already have read w's value, in which case a retry would apply w twice. Only writes that need a
-// majority are protected from that, so the result is false for all others.
+// hasPromisedHigherBallot reports whether w needs a majority and this node has promised a Paxos ballot above w's
+// timestamp. If so, the ballot's proposer may already have read w's value, and retrying w could apply it twice.
+// Writes that need no majority accept that risk.
 func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *QuorumFailure, targets []cluster.Target) bool {
 	return isMajorityWrite(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
@@ -181,7 +180,7 @@ func (c *Coordinator) readBackAndChooseNextStep(ctx context.Context, w *Write, f
 	return facts.NextStep(), nil
 }
 
-// summarizeAttempts returns the facts about earlier attempts from which the write's next step is chosen.
+// summarizeAttempts summarizes the write's attempts so far. The summary is used to choose the next step.
 func (w *plainWrite) summarizeAttempts() paxos.WriteAttemptSummary {
 	facts := paxos.WriteAttemptSummary{State: w.state, MetBallot: w.metBallot, BallotRetries: w.ballotRetries}
 	if w.visibilityReports != nil {
@@ -193,7 +192,8 @@ func (w *plainWrite) summarizeAttempts() paxos.WriteAttemptSummary {
 	return facts
 }
 
-// advancePlainWriteState advances the state machine of the last-writer-wins write w by the given step.
+// advancePlainWriteState prepares the last-writer-wins write w for its next step, such as resending the record or
+// reading the key back. It does not perform the step.
 func (c *Coordinator) advancePlainWriteState(w *Write, step paxos.WriteStep) {
 	switch step {
 	case paxos.WriteResend, paxos.WriteRestamp:
@@ -227,7 +227,8 @@ func (c *Coordinator) finishPlainWrite(
 	return vclock.Version{}, f.ErrorWithCause(errOutcomeUnknown)
 }
 
-// retryWriteWithPaxos repeats a superseded last-writer-wins write under a Paxos ballot of its own.
+// retryWriteWithPaxos performs a last-writer-wins write through Paxos. It is the fallback when ordinary retries
+// have lost to concurrent Paxos writes too often or for too long.
 func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *QuorumFailure, deadline time.Time) (vclock.Version, error) {
 	value := paxos.ProposedValue{Sibling: vclock.Sibling{Tombstone: w.sent.Tombstone, Deadline: w.sent.Deadline, Value: w.sent.Value}}
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
@@ -244,15 +245,15 @@ func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Quor
 	return paxos.VersionOf(*out.wrote), nil
 }
 
-// PlainVersion returns the version of the last-writer-wins write d, which covers all older writes.
+// PlainVersion returns the version of the last-writer-wins write d. The version's history includes all older
+// writes.
 func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
 
-// chooseRetryClass classifies a last-writer-wins write by whether it needs a majority, and whether a retry may
-// still raise its timestamp.
+// chooseRetryClass classifies a last-writer-wins write by whether it needs a majority, and whether its timestamp is
+// final or may be raised by a retry.
 //
-// A write needs a higher timestamp than every write that completed before the call began. Quorums overlap, so the
-// answers of any quorum reveal those writes. A timestamp that is chosen after a quorum has answered is therefore
-// high enough.
+// A timestamp is final if it is chosen after a quorum has answered. It only has to exceed the timestamps of the
+// writes that completed before the call began. Quorums overlap, so the answers have revealed all those writes.
 func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.WriteRetryClass {
 	switch {
 	case !needsMajority:

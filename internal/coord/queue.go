@@ -62,7 +62,7 @@ type keyQueue struct {
 	// Only the goroutine that currently drives the queue may access the remaining fields.
 	lastPrepare time.Duration // duration of the last Paxos prepare, including waits for other nodes' ballots
 	retryState
-	// hasPrepared means that the key has had a Paxos ballot since the queue began.
+	// hasPrepared is set once this queue has run a Paxos prepare, successfully or not.
 	hasPrepared bool
 
 	oneCall        [1]*strongCall // backs the calls slice, so that a queue of one call needs no allocation for it
@@ -70,8 +70,8 @@ type keyQueue struct {
 	usedFirstBatch bool
 }
 
-// keyQueuePool holds zeroed queues for reuse. A queue is recycled only if a single call has used it. Otherwise
-// other calls and background goroutines may still refer to the queue or its batches.
+// keyQueuePool holds zeroed queues for reuse. A queue that several calls have shared is never recycled, because
+// other calls and background goroutines may still refer to it or its batches.
 var keyQueuePool = sync.Pool{New: func() any { return new(keyQueue) }}
 
 // newBatch returns an empty batch. A queue never returns the same pointer twice, so its batches can be compared by
@@ -109,8 +109,8 @@ func (c *strongCall) joinQueueLocked() error {
 	return nil
 }
 
-// awaitTurn queues the call, and waits until it is the call's turn to drive the queue or another goroutine has
-// completed the call.
+// awaitTurn queues the call and waits for its turn to run Paxos. If another goroutine completes the call first,
+// awaitTurn returns true.
 func (c *strongCall) awaitTurn() (ended bool, err error) {
 	for err == nil {
 		c.shard().Lock()
@@ -149,8 +149,8 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 // nextActiveCallLocked returns the call that gets the next turn to run Paxos for the queue. That is normally the
 // oldest call. The queue must not be empty.
 //
-// Completed calls go first, although they only leave and pass the turn on. This delays the next batch until they
-// have all returned. Their callers often write again immediately, and would otherwise just miss that batch
+// Completed calls have priority. They use their turn only to leave the queue, so the next batch starts after they
+// have all returned. A caller that immediately writes again, as many do, can then join that batch
 // (TestNextBatchAwaitsEndedCalls).
 func (q *keyQueue) nextActiveCallLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
@@ -187,15 +187,15 @@ func (c *strongCall) leaveAndRecycleQueue() {
 	}
 }
 
-// leaveQueueLocked takes the call out of its key's queue. If nobody is left to finish the current batch (the calls'
-// shared Paxos proposal), it returns that batch.
+// leaveQueueLocked takes the call out of its key's queue. If no call remains to finish the current Paxos batch, it
+// returns that batch.
 //
-// The call may leave while its write is in an unsent batch. There are two cases:
-//   - Normally the call reports that nothing was applied (rule: known-outcome). Later calls may have built on its
-//     write, so the whole batch is cancelled and they start over (TestSimDeclineRestsOnWhatIsChosen).
-//   - If a batch has already been cancelled since the queue's last success, this batch is sent anyway, and the call
-//     reports an unknown outcome. Otherwise a busy key might never make progress
-//     (TestSimBusyKeyRecoversFromAPause).
+// If the call's write is in an unsent batch, the call normally reports that nothing was applied
+// (rule: known-outcome). Later calls may have built on that write, so the whole batch is cancelled and they start over
+// (TestSimDeclineRestsOnWhatIsChosen).
+//
+// To let a busy key make progress, only one batch may be cancelled between successes. After that, the batch is sent
+// anyway, and the leaving call reports an unknown outcome (TestSimBusyKeyRecoversFromAPause).
 func (c *strongCall) leaveQueueLocked() (abandoned *paxosBatch) {
 	q := c.queue
 	if q == nil {
@@ -235,7 +235,8 @@ func (c *strongCall) leaveQueueLocked() (abandoned *paxosBatch) {
 // runUserFunction runs an Update's function while the other calls on the key wait. The function may be slow, hang,
 // or write the same key. If it exceeds its time limit, the call leaves the queue until the function returns.
 //
-// The call does not count as in flight meanwhile. Otherwise a function that closes the node would deadlock.
+// Closing the node does not wait for the function to return. If it did, a function that closes the node would
+// deadlock.
 func (c *strongCall) runUserFunction(function func()) {
 	began := run.Now()
 	left := make(chan struct{})

@@ -25,9 +25,8 @@ func FreePage(records []ScannedRecord) { scannedSlices.Put(records) }
 // mergePages merges the owners' records key by key, up to lastKey, or to the end if lastKey is nil. mismatches
 // lists the indexes of the records on which the owners disagree.
 func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRecord, mismatches []int) {
-	// Find the highest tombstone GC horizon among the partition's existing owners. They all hold every write up to
-	// that timestamp. A new owner will therefore receive those writes with the rest of the partition, and needs no
-	// read repair for them.
+	// A new owner needs no read repair for writes up to the tombstone GC horizon. Every old owner has those writes,
+	// so they will arrive with the rest of the partition. Use the highest horizon that an old owner reports.
 	var horizon uint64
 	for _, p := range pages {
 		if !p.incoming {
@@ -80,9 +79,9 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 	}
 }
 
-// mayLackValue reports whether a merged record may be missing its value. To save bandwidth, a scan can ask owner A
-// for whole records, and owner B for records without values. A record that only B returns has no value. This
-// happens if A is stale, or has already discarded the record as expired.
+// mayLackValue reports whether a merged record may be missing its value. To save bandwidth, a scan can ask one
+// owner for whole records, and let the others omit the values. The value is then missing if that one owner is
+// stale, or has already discarded the record as expired.
 func mayLackValue(rec *replica.Record) bool {
 	return len(rec.Value) == 0 && !rec.Tombstone && rec.Deadline >= 0
 }

@@ -49,7 +49,7 @@ type tokenRange struct {
 }
 
 type pageReply struct {
-	from int // index in tokenRange.owners
+	from int // index in tokenRange.owners of the owner that replied
 	page scanPage
 	err  error
 }
@@ -63,8 +63,8 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 		tr.asked = run.Now()
 		tr.replies = make(chan pageReply, len(tr.owners))
 		tr.step = s.pageSizeHalvings(tr.owners)
-		// Request short pages only if all owners support them. The merge stops at the end of the shortest page, so
-		// the rest of a longer page would be wasted.
+		// Request pages with fewer records (PageOptions.Short) only if all owners support that option. The merge
+		// stops at the end of the shortest page, so the rest of a longer page would be wasted.
 		s.short = s.short && s.allOwnersSupportShortPages(tr.owners)
 		for i, t := range tr.owners {
 			form := owner.PageOptions{Detail: s.detail, Step: tr.step, Short: s.short, OmitValues: s.mayOwnerOmitValues(tr.owners, i)}
@@ -82,8 +82,8 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 				p := scanPage{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.MaxBytes()}
 				p.omitsValues = form.OmitValues
 				p.computeSize()
-				// Measure the owner's latency only on pages that took little work. A reply that omits the values
-				// may be small even though the owner read a whole page of records.
+				// Record the owner's latency only if it read little data. A small reply usually shows that. The
+				// exception is a full page that is small only because its values were omitted.
 				isFullWithoutValues := form.OmitValues && got.More && !form.Short
 				if err == nil && p.bytes <= smallPageBytes && !isFullWithoutValues {
 					t.RecordScanLatency(run.Now(), run.Since(tr.asked))
@@ -193,11 +193,11 @@ func (s *Scan) sendPageRequest(
 	}
 }
 
-// encodeRequest returns the message that asks a node for a scan page. In two cases it must use a message type that
-// has no options, and so requests a full page:
+// encodeRequest returns the message that asks a node for a scan page. It ignores options, and requests a full page,
+// if either of the following holds:
 //   - The receiver runs a release that predates the options.
-//   - The scan reads a single replica while this node has not reached a majority since it started. Such scans have
-//     their own message type.
+//   - This node has not reached a majority since it started, and the scan needs only one replica. Such scans use
+//     OpScanStranded, which carries no options.
 func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, options owner.PageOptions) (replica.Op, []byte) {
 	switch {
 	case s.coord.CanReadWithoutMajority(s.level):
@@ -224,9 +224,10 @@ func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []
 	return pages, answers
 }
 
-// reducePageSizeIfSlow makes this and later scans request smaller pages from the range's remote owners, if the current page
-// has taken long. A link or disk may be too slow to deliver or repair a full page in time. If answers is not nil,
-// only the owners that did not answer in time are affected.
+// reducePageSizeIfSlow reduces the page size for the range's remote owners if the current page has taken at least
+// firstPageWait. The new size also applies to later scans. On a slow link or disk, there may not be time to fetch a
+// full page and repair its records. If answers is not nil, only the owners that did not answer in time are
+// affected.
 func (tr *tokenRange) reducePageSizeIfSlow(answers []OwnerReplyOutcome) {
 	if run.Since(tr.asked) < firstPageWait {
 		return
@@ -242,8 +243,8 @@ func (tr *tokenRange) reducePageSizeIfSlow(answers []OwnerReplyOutcome) {
 // recordFullPageLatency records how long the owners took to send a full page. If slow replies have reduced the page
 // size earlier, fast replies let it grow again.
 func (tr *tokenRange) recordFullPageLatency() {
-	// A page must arrive within the same time to count as fast, whatever its size. RecordReply multiplies the
-	// timeout by 2^step, so divide it first.
+	// Use one threshold for a fast reply at all page sizes. RecordReply multiplies its last argument by 2^step, so
+	// the shift cancels that out.
 	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
 		t.Health.Allowances.Pages.RecordReply(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
@@ -293,8 +294,8 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []scanP
 }
 
 // rereadRecords replaces the records at the given indexes with the results of normal reads, which also repair stale
-// owners. The reads run in parallel, so that the repairs share disk syncs. It returns the first error, and the
-// length of the prefix of records that needs no more rereading.
+// owners. The reads run in parallel, so that the repairs share disk syncs. If a read fails, rereadRecords returns
+// the first error, and only records[:validCount] may be used.
 func (s *Scan) rereadRecords(ctx context.Context, records []ScannedRecord, indexes []int) (validCount int, err error) {
 	if len(indexes) == 0 {
 		return len(records), nil

@@ -24,7 +24,7 @@ const (
 	// maxUsageReaders limits the number of concurrent usage scans on a node. Each scan takes a CPU core and a few
 	// megabytes of memory.
 	maxUsageReaders = 2
-	// clockCheckBytes is how many bytes of records an exact count reads between two checks of its deadline.
+	// clockCheckBytes is the number of bytes that countExactly reads between checks of its deadline.
 	clockCheckBytes = 16 << 10
 	// groupCheckRecords limits the records that are read to verify the estimated size of one key group.
 	groupCheckRecords = 512
@@ -134,9 +134,9 @@ func (r *localKeyCounter) refineGroupSize(g usage.KeyGroupSize, until time.Time)
 			return g.Size
 		}
 		if records == groupCheckRecords || bytes > groupCheckBytes {
-			// The key group is too large to read in full. Make a second estimate from the part read so far, since
-			// the keys are spread evenly over the group's token range. This estimate may miss a few large values,
-			// so use it only if the first estimate, from random sampling, clearly has too many keys.
+			// The key group is too large to read in full. Its keys are spread evenly over its token range, so
+			// extrapolate from the part read so far. Extrapolation may miss a few large values. Use it only if it
+			// shows that sampling clearly overestimated the number of keys.
 			read := tally.Counts().Total
 			size := usage.ScaleSize(read, (1<<32)/float64(rec.Token-first+1))
 			standardError := float64(size.Keys) / math.Sqrt(float64(read.Keys))
@@ -167,9 +167,9 @@ func (r *localKeyCounter) countExactly(ctx context.Context) (part usage.QueryRes
 		}
 		if unchecked >= clockCheckBytes && rec.Token != previous {
 			unchecked = 0
-			// Decide whether to stop here. The client receives the stopping point as its cursor, but must not learn
-			// the tokens (hashes) of keys that it may not read. The stopping point is therefore a round number
-			// between two tokens.
+			// Decide whether to stop here. The client receives the stopping point as its cursor. A key's token
+			// (hash) could leak information to a client without access to that key. The stopping point is therefore
+			// the number between the last two tokens that has the most trailing zeros.
 			//
 			// Allow extra time to finish a key group. Stopping inside it would reveal the token bits that its keys
 			// share.

@@ -89,9 +89,9 @@ func (a *Acceptor) stopCheckingPromisesLocked(token uint64, shouldDrop func(p pr
 	}
 }
 
-// assertVoteBreaksNoPromise asserts that none of the promises has a ballot above the write d, which the owner is
-// about to acknowledge. This catches a promise that was wrongly released or forgotten. It does not apply when the
-// owner repeats an earlier vote.
+// assertVoteBreaksNoPromise asserts that the owner may vote for (acknowledge) the write d: no promised ballot may
+// be higher than d's timestamp. This catches a promise that was wrongly released or forgotten. The assertion does
+// not apply when the owner repeats an earlier vote.
 func assertVoteBreaksNoPromise(d vclock.Dot, promises map[promiseForAssertions]uint64) {
 	for p := range promises {
 		invariants.Check(!d.Less(WriteIDForBallot(p.ballot)), "vote-when-visible",

@@ -57,8 +57,8 @@ type claimContextKey struct{}
 // Claim returns an empty memory reservation in b, which is also a context that wraps ctx.
 func (b *Budget) Claim(ctx context.Context) *Claim { return &Claim{Context: ctx, budget: b} }
 
-// Begin initializes c as an empty reservation in b that wraps ctx. Unlike Budget.Claim, it does not allocate. c
-// must not hold any memory.
+// Begin initializes c as an empty memory reservation in b, with ctx as its parent context. Unlike Budget.Claim, it
+// does not allocate. c must not hold any memory.
 func (c *Claim) Begin(ctx context.Context, b *Budget) {
 	c.Context = ctx
 	c.budget = b
@@ -148,8 +148,9 @@ func (c *Claim) Wait(ctx context.Context, deadline time.Time, bytesNeeded int) e
 	return nil
 }
 
-// Reserve waits for memory ahead of a read that needs at most maxBytes, but usually far less. It reserves at most a
-// quarter of the budget. After the read, the caller must call Keep with the actual size.
+// Reserve waits until it can reserve maxBytes or a quarter of the budget, whichever is less. Call it before a read
+// that may need maxBytes but usually needs far less. After the read, the caller must call Keep with the actual
+// size.
 func (c *Claim) Reserve(ctx context.Context, deadline time.Time, maxBytes int) error {
 	if c == nil {
 		return nil
@@ -187,8 +188,8 @@ func (c *Claim) Held() (reservedBytes int64) {
 	return c.mu.held
 }
 
-// Hurry sets whether later reads fail instead of waiting for memory. noWait must be set for multi-key reads, and
-// while earlier results are still in use. Such reads already hold memory, so two of them could deadlock, each
+// Hurry sets whether later reads fail instead of waiting for memory. Callers must pass true for multi-key reads,
+// and while earlier results are still in use. Such reads already hold memory, so two of them could deadlock, each
 // waiting for the other's memory.
 func (c *Claim) Hurry(failIfOutOfMemory bool) {
 	c.mu.Lock()
@@ -217,9 +218,9 @@ func (c *Claim) Short() (ranOutOfMemory bool) {
 	return c.mu.wouldHaveWaited
 }
 
-// Windows yields the keys in batches of up to maxKeysPerBatch for GetMany, and releases the reserved memory after each
-// batch. If a batch runs out of memory (c.Short returns true), the caller must drop its results. The same keys are
-// then yielded again, starting with a single key whose read may wait for memory.
+// Windows yields the keys in batches of up to maxKeysPerBatch for GetMany, and releases the reserved memory after
+// each batch. If a batch runs out of memory (c.Short returns true), the caller must drop its results. Windows then
+// goes back to the first key of that batch and yields it alone, so that its read may wait for memory.
 func (c *Claim) Windows(keys []string, maxKeysPerBatch int) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
 		defer c.Hurry(false)

@@ -24,10 +24,10 @@ const (
 	maxReadBytesPerConn = 32 << 20
 	// maxBytesPerRead limits the memory reserved for one read call.
 	maxBytesPerRead = 8 << 20
-	// maxShortReadsPerConn is how many short reads of one connection run concurrently. A short read is the first
+	// maxShortReadsPerConn is how many small reads of one connection run concurrently. A small read is the first
 	// page of a key group's scan, or a GetMany on a connection whose recent values were small.
 	maxShortReadsPerConn = 16
-	// maxBytesPerShortRead limits the memory reserved for a short read.
+	// maxBytesPerShortRead limits the memory reserved for a read whose result is expected to be small.
 	maxBytesPerShortRead = maxReadBytesPerConn / maxShortReadsPerConn
 	// initialSizeEstimate is the value size, in bytes, that is assumed for the first reads of a new connection.
 	initialSizeEstimate = 1 << 20
@@ -36,13 +36,14 @@ const (
 	// estimateDecayDivisor sets how fast a connection's estimate of the value size shrinks. If all of a read's
 	// values are smaller than the estimate, the estimate drops by up to 1/estimateDecayDivisor of itself.
 	estimateDecayDivisor = 16
-	// maxUnsentBytes limits the total size of the read replies that are waiting for full send queues, across all
-	// connections.
+	// maxUnsentBytes limits the total size of the read replies that are waiting for room in a send queue, across
+	// all connections.
 	maxUnsentBytes = 64 << 20
 )
 
-// serveRead answers a read-only request. If the send queue is full, the possibly large reply is discarded, and the
-// read is repeated after the connection's other blocked replies have been sent.
+// serveRead answers a read-only request. If the connection's send queue is full, the call waits behind the calls
+// that are already blocked on it. The reply may be large, so the call does not hold it during that wait, and reads
+// again afterwards.
 func (c *clientCall) serveRead() {
 	if c.conn.blockedReplies.Load() > 0 || !c.readAndTryReply() {
 		c.replyAfterBlockedCalls(c.readAndReplyWithRetry)
@@ -96,8 +97,8 @@ func (c *clientCall) freeReply(p *wire.Reply) {
 	p.Free()
 }
 
-// tryReserveReadMemory reserves the call's estimated size from the connection's budget. It returns false if the memory
-// does not become available in time.
+// tryReserveReadMemory reserves, from the connection's budget, the memory that the read is expected to need. It
+// returns false if the memory does not become available in time.
 func (c *clientCall) tryReserveReadMemory() bool {
 	var err error
 	c.reserved, err = c.conn.readBudget.Acquire(c.conn.ctx, c.workDeadline(run.Now()), c.estimatedReadBytes)

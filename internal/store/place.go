@@ -26,8 +26,8 @@ type Place struct {
 	Self int32
 	// Owned holds the partitions that this node owns. During a move, it reflects the old assignment.
 	Owned ring.Set
-	// Held holds the partitions for which this node stores writes: Owned, plus those that it gains in the current
-	// move.
+	// Held is the set of partitions that this node stores. It consists of Owned and the partitions that are moving
+	// to this node.
 	Held ring.Set
 	// Pulls holds the partitions that this node must stream from the old owners before the move can finish.
 	Pulls ring.Set
@@ -103,7 +103,7 @@ func (pl *Place) Alone() (isOnlyMember bool) {
 
 // hasMissedNodeJoins reports whether this node's directory is an old copy from before other nodes joined. Suppose
 // that the node is the only member in epoch 5 (pl), and now learns of epoch 7 (next). Only this node can have
-// created epoch 6. The directory lacks that epoch, so it must have been copied earlier.
+// created epoch 6, so an up-to-date directory would contain that epoch.
 func (pl *Place) hasMissedNodeJoins(next *Place) bool {
 	return pl.Alone() && next.Number > pl.Number+1
 }
@@ -239,8 +239,9 @@ func (s *Store) storedEpochs() (epochs []*topology.Epoch, err error) {
 
 func epochKey(n uint64) string { return fmt.Sprintf("%s%020d", keyEpoch, n) }
 
-// RaiseFormatVersion marks the directory so that versions that do not support the given epoch format refuse to open it. It
-// must be called before the first epoch in that format is saved (rule: format-first).
+// RaiseFormatVersion marks the directory as using the given epoch format. Releases too old for that format then
+// refuse to open the directory. It must be called before the first epoch in that format is saved
+// (rule: format-first).
 func (s *Store) RaiseFormatVersion(format int) error {
 	return errs.FromEngine(s.tree.RaiseFormatTo(format))
 }
@@ -274,8 +275,8 @@ func keyUpdatesForEpochs(protocolState []byte, epochs []*topology.Epoch) (update
 	return updates
 }
 
-// ResumeFromEpochs makes the newest of the stored membership epochs current while the node is opening. If metadata
-// was lost to corruption, it saves the epochs and the state of the membership protocol again.
+// ResumeFromEpochs sets the current membership epoch to the newest stored one. It is called while the node is
+// opening. If metadata was lost to corruption, it saves the epochs and the state of the membership protocol again.
 func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, protocolState []byte) error {
 	s.SaveIdentity(epochs)
 	s.place.Store(newPlace(epochs, s.Self.UID))
@@ -301,9 +302,10 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, protocolState []byte)
 // horizon advances in that epoch.
 //
 // A GC horizon relies on every owner's promise to reject older writes, and a new owner has made no such promise.
-// InstallEpochs therefore resets a partition's horizon when the partition starts moving to this node, or when a
-// node takes it over by joining an empty cluster. It also resets the horizons if the epochs show that this node's
-// directory is an outdated copy.
+// InstallEpochs resets a partition's horizon in these cases:
+//   - The partition starts moving to this node.
+//   - The partition gains an owner without a move, because a node has joined an empty cluster.
+//   - The epochs show that this node's directory is an outdated copy.
 //
 // Invariant: every write accepted in an earlier epoch is visible to snapshots before this node answers any request
 // in the new epoch.
@@ -339,14 +341,15 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, protocolState []byte, pu
 		}
 		save = reset
 		if old.Alone() {
-			// Save the GC horizons now, because a single-node cluster keeps them only in memory.
+			// Until this epoch the node was the only member, and kept its GC horizons only in memory. Save them
+			// with the epoch.
 			save = old.Owned
 			s.Horizons.alone.idle.Store(0)
 		}
 		if old.hasMissedNodeJoins(place) {
-			// This directory is an outdated copy, so reset its tombstone GC horizons. A horizon claims that the
-			// node has received all older writes, so the writes that the copy has missed would be mistaken for
-			// deleted data.
+			// This directory is an outdated copy, so reset its tombstone GC horizons. If a node lacks a record that
+			// is older than its horizon, the record is taken to have been deleted. This copy may simply have missed
+			// the write.
 			reset = old.Owned
 		}
 	} else if old != nil {

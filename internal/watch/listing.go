@@ -20,11 +20,12 @@ const (
 	// maxScans limits how many watch caches rescan one owner concurrently. Initial loads and small caches have
 	// their own limits.
 	maxScans = 4
-	// maxSmallScans limits how many small watch caches scan one owner concurrently. Together they fetch at most 2
-	// MiB. The limit is high so that thousands of small caches can rescan an owner within StaleAfter.
+	// maxSmallScans limits the concurrent scans of one owner by watch caches of up to smallCacheBytes. Together
+	// they fetch at most 2 MiB. The limit is high so that thousands of small caches can rescan an owner within
+	// StaleAfter.
 	maxSmallScans = 128
-	// smallCacheBytes is the size up to which a watch cache uses the separate, more concurrent queue for short
-	// scans.
+	// smallCacheBytes is the size up to which a watch cache counts as small. Rescans by small caches have their own
+	// queue, which runs up to maxSmallScans at once.
 	smallCacheBytes = 16 << 10
 	// minRescanDelay is the minimum delay before a failed scan resumes, or between scans of an owner that runs a
 	// version too old to report changes.
@@ -32,8 +33,8 @@ const (
 	// rescanDelayFactor limits the cost of polling an owner that runs a version too old to report changes. The interval
 	// between scans is at least rescanDelayFactor times the duration of a scan.
 	rescanDelayFactor = 10
-	// unreadMemoryDivisor provides backpressure: a scan pauses while the keys in its watch cache's read queue use
-	// more than 1/unreadMemoryDivisor of the hub's memory limit.
+	// unreadMemoryDivisor limits the backlog of keys that a watch cache has yet to read. A scan pauses while the
+	// backlog takes more than Hub.maxBytes/unreadMemoryDivisor bytes.
 	unreadMemoryDivisor = 16
 )
 
@@ -112,9 +113,8 @@ func (s *ownerSyncState) isMakingProgress(now monotonicTime) bool {
 	return s.failure == nil && (recent(s.lastProgressAt) || waits)
 }
 
-// markScanDequeuedLocked records that the scan of this owner has stopped waiting behind other scans. If those scans
-// were advancing, it resets this scan's stall timer, so that time spent in a long but healthy queue does not make
-// the watch look stale.
+// markScanDequeuedLocked records that the scan of this owner has left the queue. If the queue was moving, the wait
+// counts as progress, so that a long queue does not make the watch look stale.
 func (s *ownerSyncState) markScanDequeuedLocked(now monotonicTime) {
 	if s.isMakingProgress(now) {
 		s.lastProgressAt = now
@@ -191,8 +191,9 @@ func (l *longPollLink) runQueuedScans(q *scanQueue) {
 	q.workers--
 }
 
-// nextScanLocked returns the interrupted scan to resume, or a new scan. A scan cannot resume after its long-poll
-// link has restarted, because writes to the keys already scanned may have gone unreported (rule: watch-relist).
+// nextScanLocked returns the interrupted scan to resume, or a new scan. The owner reports changes through a long
+// poll. If that poll has restarted, the scan must start over, because writes to the keys already scanned may have
+// gone unreported (rule: watch-relist).
 func (s *ownerSyncState) nextScanLocked(now monotonicTime) *ownerScan {
 	old := s.interrupted
 	s.interrupted = nil

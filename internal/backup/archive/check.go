@@ -65,8 +65,8 @@ func (c *Catalog) checkRestorable(cluster string) error {
 	}
 	defects := c.Defects
 	for _, n := range c.sortedUploadNames() {
-		// c.Defects omits uploads that another upload supersedes, such as the inputs of a compaction. A full check
-		// reports their defects too.
+		// Also report defects in superseded uploads, such as the inputs of a compaction. c.Defects does not list
+		// them.
 		if f := c.unreadable[n.partName(0)]; f != nil {
 			defects = append(defects, f.withObjectName(n))
 		}

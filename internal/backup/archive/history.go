@@ -44,7 +44,8 @@ type History struct {
 	chains            map[uint64][]*logSegmentChain
 	missingPlacements []missingTopologyUpload
 	classes           []*partitionSetCoverage
-	classOf           []*partitionSetCoverage // indexed by partition
+	// classOf[p] is the element of classes that holds the restorable times of partition p.
+	classOf []*partitionSetCoverage
 	// highestStamp is the highest record timestamp that an upload's header reports.
 	highestStamp uint64
 	// bootstrappedAt is when the cluster was created, in Unix milliseconds, or 0 if no log segment shows it.
@@ -66,9 +67,9 @@ func appendEpochMarkers(marks, next []EpochMarker) []EpochMarker {
 }
 
 // A missingTopologyUpload records that a log segment refers to a list of partition owners that is not in the
-// bucket. Restores to times after until do not need the list.
+// bucket. The until field is the latest restore time that may need the list.
 //
-// The loss is harmless if until is older than the retention period. For example, a slow upload may deliver an old
+// The loss is harmless if that time lies before the retention period. For example, a slow upload may deliver an old
 // segment after the list has been pruned.
 type missingTopologyUpload struct {
 	*BadObjectError
@@ -249,8 +250,8 @@ func (h *History) findMissingUploads(nowMillis int64) (defects []*BadObjectError
 	return defects
 }
 
-// IsConsistentWithEpoch reports whether e can be a successor of every topology in the archive. It is false if the
-// cluster was rolled back to before a change of owners.
+// IsConsistentWithEpoch reports whether e reflects all the ownership changes that the archive has recorded. It
+// returns false if the cluster was rolled back to before one of those changes.
 func (h *History) IsConsistentWithEpoch(e *topology.Epoch) bool {
 	owners := func(e *topology.Epoch, p int) (sum uint64) {
 		for _, i := range e.Ring.Owners(p) {
@@ -279,7 +280,7 @@ func (h *History) nodeID(uid uint64) string {
 	return fmt.Sprintf("%016x", uid)
 }
 
-// endTimeMillis returns the latest time that any node has archived.
+// endTimeMillis returns the end time of the cluster's newest log segment.
 func (h *History) endTimeMillis() int64 { return h.LogSegments[len(h.LogSegments)-1].Through }
 
 // LastCoverageChangeTime returns the last time at which any node resumed its log after a gap, entered a membership epoch, or

@@ -13,9 +13,9 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// This file implements AllowPartial, which reads an archive even if writes are missing. Each token is read from the
-// newest base backup in which its page is intact, and merged with every readable page of the log segments and
-// incremental backups.
+// This file implements AllowPartial, which reads an archive even if writes are missing. For each range of keys, it
+// starts from the newest base backup that has the range intact. It then merges in every readable page of the log
+// segments and incremental backups.
 
 // A salvageableCluster holds all of one cluster's uploads whose headers are readable, even if their pages are not.
 type salvageableCluster struct {

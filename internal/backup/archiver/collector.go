@@ -20,7 +20,7 @@ const maxEpochMarkers = 256
 // remaining buffer space holds the records that arrive during a slow upload.
 const maxUploadTriggerBytes = 16 << 20
 
-// clockReadInterval is how long records share one clock reading. Reading the clock costs more than copying a
+// clockReadInterval is how long addRecord may reuse a clock reading. Reading the clock costs more than copying a
 // record.
 const clockReadInterval = 250 * time.Microsecond
 
@@ -37,7 +37,7 @@ type logBatch struct {
 	// gap is set only if the previous batch overflowed and dropped records. It tells an incremental backup which
 	// range of timestamps may be missing from the archived log.
 	gap timestampBounds
-	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
+	// full is set if the batch filled up before the uploader took it. Records that arrived in between were dropped.
 	full bool
 	// pinPoint, if not nil, identifies the tombstones that are safely archived once this batch is uploaded. The
 	// store may then purge them.
@@ -70,7 +70,7 @@ type recordCollector struct {
 		everStoredPartitions     bool
 		// idle is set if the last log segment declared the node idle.
 		idle bool
-		// unsent is set while a batch has been swapped out but not yet uploaded.
+		// unsent is set while the uploader has taken a batch but has not yet uploaded it.
 		unsent bool
 		stamps timestampBounds
 		// overflowedAt is the end time, in Unix milliseconds, of the last batch that dropped records, or 0.
@@ -117,11 +117,11 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	}
 }
 
-// updateTimeLocked returns the current time. The result never decreases, and is at least the timestamp of every logged
-// record.
+// updateTimeLocked reads the clock and returns the current time. The result never decreases, and no logged record
+// has a later timestamp.
 //
-// It also assigns this time to the batch's membership changes that have none yet. Changes during startup are
-// recorded without a time, because the clock may still be wrong.
+// It also stores the result in the batch's undated epoch markers. Markers are left undated during startup, because
+// the clock may still be wrong.
 func (c *recordCollector) updateTimeLocked() (unixMillis int64) {
 	clock := &c.a.store.Clock
 	stamp, _ := clock.StampForClockSync(c.a.cluster.Ready())
@@ -139,8 +139,8 @@ func (c *recordCollector) now() (unixMillis int64) {
 	return c.updateTimeLocked()
 }
 
-// advanceTime moves the collector's clock forward by at least a millisecond, and returns the new time. The result
-// is later than the end of every closed batch.
+// advanceTime returns the current time, after moving the collector's clock forward by at least a millisecond. A
+// backup that ends at this time therefore ends after every log segment that has been completed so far.
 func (c *recordCollector) advanceTime() (unixMillis int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -201,13 +201,15 @@ func (c *recordCollector) recordEpochChangeLocked() {
 	c.mu.place = place
 	c.mu.lastOwnershipChangeEpoch = archive.LastOwnershipChangeEpoch(place.Epoch)
 	c.mu.everStoredPartitions = c.mu.everStoredPartitions || place.Held.Len() > 0
-	// Force the next addRecord call to read the clock, so that this epoch change has a time by then.
+	// Make the next addRecord call run updateTimeLocked, so that the epoch change is dated before any record
+	// follows it.
 	c.mu.readAt = time.Time{}
 	if len(b.markers) >= maxEpochMarkers {
 		c.endBatchLocked()
 	}
 	if b.acceptsEpochMarker(c.mu.lastOwnershipChangeEpoch) {
-		// In a full batch, the marker gets the batch's end time. Otherwise updateTimeLocked sets its time.
+		// If the batch is full, date the epoch change at the batch's end. If not, b.through is 0, and
+		// updateTimeLocked fills in the time later.
 		marker := archive.EpochMarker{Time: b.through, Epoch: place.Number, Placement: c.mu.lastOwnershipChangeEpoch}
 		b.markers = append(b.markers, marker)
 		b.epochs = append(b.epochs, place.Epoch)
@@ -218,11 +220,12 @@ func (c *recordCollector) recordEpochChangeLocked() {
 	c.a.logUploader.wake.Set()
 }
 
-// acceptsEpochMarker reports whether the batch may record an epoch that has the given placement.
+// acceptsEpochMarker reports whether the batch may record a new epoch. placement is the number of the latest epoch
+// that changed any partition's owners.
 //
 // A full batch must not record a change of owners, because that would claim that the log has all writes from before
-// the change. It still records other epochs, such as the admission of a member. If no log showed the last epoch before
-// a move, the archive could not rule out unknown owners, and would need new base backups.
+// the change. It still records other epochs, such as the admission of a member. The archive needs to see the last
+// epoch before a move to be sure that it knows all owners. Without that epoch, it would need new base backups.
 func (b *logBatch) acceptsEpochMarker(placement uint64) bool {
 	if b.through == 0 {
 		return true
@@ -252,8 +255,8 @@ func (c *recordCollector) swapBatch(next *logBatch) *logBatch {
 	next.markers = []archive.EpochMarker{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.lastOwnershipChangeEpoch}}
 	if b.full {
 		next.gap = c.mu.stamps
-		// Some records are stored without passing through the log. Raise the upper bound to the clock's latest
-		// timestamp to include them.
+		// Some records are stored without passing through the log. Extend the gap up to the clock's latest
+		// timestamp, so that it includes them.
 		next.gap.ceiling = max(next.gap.ceiling, c.a.store.Clock.Last())
 		c.mu.stamps.resetLowerBounds()
 	}
@@ -273,8 +276,8 @@ func (c *recordCollector) markBatchSent(idle bool) {
 	}
 }
 
-// hasUnarchivedChanges reports whether there are writes, epoch changes or a gap that no uploaded log segment
-// records yet.
+// hasUnarchivedChanges reports whether anything remains to be uploaded: a write, an epoch change, or the fact that
+// the log has a gap.
 func (c *recordCollector) hasUnarchivedChanges() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -25,8 +25,8 @@ import (
 const (
 	// chooseEvery is the interval at which the archive is polled until the cluster has formed.
 	chooseEvery = 2 * time.Second
-	// targetCheckTimeout limits the check that no other cluster uses the archive bucket. It applies when a new
-	// cluster starts empty.
+	// targetCheckTimeout is how long a new, empty cluster may spend checking that no other cluster uses its archive
+	// bucket.
 	targetCheckTimeout = 2 * time.Second
 	// memberDialTimeout is how long the members of the archived cluster have to answer.
 	memberDialTimeout = time.Second
@@ -51,7 +51,7 @@ type Restorer struct {
 	Source   *RestoreSource // nil if there is nothing to restore
 	Archiver *Archiver      // nil if the node does not archive
 
-	// memoryBytes limits how many partition ranges are loaded concurrently.
+	// memoryBytes is the memory budget from which a restore derives its number of concurrent loaders.
 	memoryBytes int64
 	choosing    sync.Once
 	choice      atomic.Pointer[restorePointChoice]
@@ -102,8 +102,9 @@ func (r *Restorer) ChooseInitialData(mayWait bool) (origin string, source uint64
 	return c.origin.String(), ring.Token(fmt.Sprint(c.origin.Cluster, " ", c.origin.Asked, c.origin.Generation)) | 1, nil
 }
 
-// chooseOriginLoop keeps choosing the state to restore until the cluster has formed, because the archive may change
-// before the other initial members start. Backup directories do not change, so for them one success is enough.
+// chooseOriginLoop chooses the restore point, and refreshes that choice until the cluster has formed. The archive
+// may change while this node waits for the other initial members. Backup directories do not change, so a restore
+// from them keeps its first successful choice.
 func (r *Restorer) chooseOriginLoop() {
 	for r.Store.Place() == nil && !r.Life.Stopped() {
 		r.chooseRestorePoint()

@@ -24,8 +24,8 @@ type Coverage struct {
 	// Missing counts the partitions whose data is in none of the backups. Short counts the other partitions for
 	// which too few owners have an intact backup.
 	Missing, Short int
-	// AsOf is the time before which the backups contain every write that was acknowledged at consistency level
-	// Quorum. It is zero if Gaps is not empty.
+	// AsOf says how recent the backups are. They contain every write that was acknowledged at consistency level
+	// Quorum before this time. AsOf is zero if Gaps is not empty.
 	AsOf time.Time
 	// Gaps lists the reasons why acknowledged writes may be missing. Notes lists less serious findings.
 	Gaps, Notes []string
@@ -46,8 +46,8 @@ func CheckCoverage(backups []*store.DirSummary) (Coverage, error) {
 		}
 	}
 	if v.newest.Place.Alone() && len(backups) > 1 {
-		// Refuse several backups of a single-node cluster. Such a node does not record up to when it has purged
-		// tombstones, so a restore could not tell which keys of an older backup were deleted.
+		// A single-node cluster must be restored from just one backup. Its node does not record how far tombstone
+		// GC has advanced, so a restore could not tell which keys of an older backup were deleted.
 		return Coverage{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; " +
 			"name only the newest")
 	}
@@ -85,8 +85,9 @@ func (v *Coverage) countIncompletePartitions(backups []*store.DirSummary, byMemb
 			var taken []time.Time
 			for _, i := range owners {
 				usable := slices.DeleteFunc(slices.Clone(byMember[i]), func(c *store.DirSummary) bool {
-					// Skip backups from before the partition's number of owners was reduced. A majority of the old
-					// owners may have acknowledged a write that the remaining owners did not have yet.
+					// Skip a backup if it has only part of the partition, or if the partition had more owners at
+					// the time. A write could then reach a majority of the owners without reaching a majority of
+					// those that remain.
 					return !complete[c].Has(p) || len(c.Place.Ring.Owners(p)) > len(r.Owners(p))
 				})
 				if len(usable) > 0 {

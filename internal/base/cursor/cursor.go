@@ -44,11 +44,11 @@ func Encode(key string) string {
 // IsEncoded reports whether cursor starts like a result of Encode. It does not verify the checksum.
 func IsEncoded(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 
-// IsItemNameRatherThanCursor reports whether s is the name of an item in a key group, rather than a cursor. Users may pass either
-// to resume the scan of a group.
+// IsItemNameRatherThanCursor reports whether s is the name of an item in scannedGroup, rather than a cursor. Users
+// may pass either to resume the scan of a key group.
 //
-// A corrupted cursor still counts as a cursor. A key from another group counts as an item name, because a secondary
-// index may name its items after the keys that they point to.
+// It returns false for a corrupted cursor. It returns true for a full key from another group, because a secondary
+// index may use such keys as its item names.
 func IsItemNameRatherThanCursor(s, scannedGroup string) bool {
 	return s != "" && !IsEncoded(s) && !isMangledGroupKey(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
 }

@@ -86,8 +86,8 @@ const (
 	Ceiling = true
 	// HandOver makes a node whose clock is wrong forward its calls to another member.
 	HandOver = true
-	// SharedTime makes a node whose wall clock is far off base its timestamps on the clocks of a majority of
-	// members.
+	// SharedTime protects against a wrong wall clock. If a node's clock is far off, the node takes its timestamps
+	// from the clocks of a majority of members.
 	SharedTime = true
 	// ComparedClock makes a node compare its wall clock with those of a majority of members before it records the
 	// time at which it lost data or missed writes. A slow clock would record too early a time, and repair would
@@ -114,14 +114,14 @@ const (
 	// dropped and left to anti-entropy, but a sloppy-quorum hint counts as a stored copy towards the write's
 	// quorum.
 	CountedRoom = true
-	// ClosedHints keeps tombstone GC from passing the timestamp of an undelivered sloppy-quorum hint, which could
-	// lose an acknowledged write (invariant I1). GC waits for existing hints, and new hints that are too old are
-	// rejected.
+	// ClosedHints makes tombstone GC wait until sloppy-quorum hints have been delivered, and rejects new ones that
+	// are too old. An acknowledged write could be lost if the GC horizon rose above its undelivered hint
+	// (invariant I1).
 	ClosedHints = true
 	// Exchange enables background anti-entropy between owners.
 	Exchange = true
-	// NeedCut clears a partition's repair request only when anti-entropy has covered the missed writes. One session
-	// may not be enough, because a session skips the most recent writes.
+	// NeedCut keeps a partition's repair request until anti-entropy has covered all the missed writes. That may
+	// take several exchanges, because each exchange skips the most recent writes.
 	NeedCut = true
 	// Yield slows down hint delivery and anti-entropy while client writes are slow.
 	Yield = true
@@ -148,9 +148,9 @@ const (
 	// ClosedStamp makes a replica reject new writes at or below its closed timestamp. Tombstones that old may be
 	// purged, so such a write could bring a deleted key back.
 	ClosedStamp = true
-	// Late makes a coordinator abandon an attempt at a causal write if tombstone GC has advanced since it read the
-	// key. The values that it read may have been deleted and purged, or its timestamp may now be too old for
-	// replicas to accept.
+	// Late abandons an attempt at a causal write if tombstone GC has advanced since the coordinator read the key.
+	// The values read may have been deleted and purged, or the write's timestamp may now be too old for replicas to
+	// accept.
 	Late = true
 	// ForgottenBase keeps a CRDT update from bringing back data that was deleted and purged between the update's
 	// read and its write.
@@ -158,9 +158,9 @@ const (
 	// ShortRounds limits a tombstone GC round to as many partitions as can be reconciled in about a minute. It also
 	// keeps the round from timing out while a slow replica is still making progress.
 	ShortRounds = true
-	// SameHorizon makes a node that recovers from a crash compare all its records with a peer, not just recent
-	// ones, if their tombstone GC horizons differ. The apparent crash may really be a restart from an old disk
-	// snapshot, which holds values that have since been deleted.
+	// SameHorizon guards against mistaking an old disk snapshot, which may hold deleted values, for a crash. After
+	// a crash, a node normally compares only its recent records with a peer. If the two nodes' tombstone GC
+	// horizons differ, it compares all records.
 	SameHorizon = true
 )
 
@@ -186,8 +186,8 @@ const (
 	FillHighest = true
 	// OldCopy detects a stale data directory, such as a restored disk snapshot.
 	OldCopy = true
-	// Replacement makes a node that replaces a lost one treat all its partitions as missing data until it has
-	// recovered them.
+	// Replacement applies when a node replaces a lost one. It marks each of the new node's partitions as incomplete
+	// until the node has recovered it.
 	Replacement = true
 	// RefuseWrites makes a replacement node reject writes to a partition until it has recovered that partition.
 	RefuseWrites = true
@@ -255,8 +255,8 @@ const (
 	// Lapsed keeps a linearizable read from relying on a replica that has promised a Paxos ballot and has timed out
 	// waiting for its proposal. The proposal may have reached other replicas.
 	Lapsed = true
-	// ShownHorizon keeps two "not found" answers from proving that a key is unchanged if tombstone GC advanced
-	// between them. A delete may have been written and purged in that time.
+	// ShownHorizon treats two "not found" answers for a key as different if tombstone GC advanced between them. A
+	// delete may have been written and purged in that time.
 	ShownHorizon = true
 	// ExactNewer makes a replica read the key before it rejects a write as older than its own data. The highest
 	// version in an SSTable's metadata is not enough, because it may belong to another key.
@@ -265,8 +265,8 @@ const (
 	// race if a ballot known to it is missing from the record's version vector. The reader then reads the key
 	// through Paxos.
 	MissedBallots = true
-	// MissedRecords delays tombstone GC while an unfinished Paxos ballot could overwrite a record that its proposer
-	// has not seen. If the GC horizon passed the record, reads would wrongly treat the record as final.
+	// MissedRecords delays tombstone GC while a Paxos proposer may have missed a record and could still overwrite
+	// it. Reads treat every record below the GC horizon as final, so the horizon must not pass this one.
 	MissedRecords = true
 	// VitalBallots lets a node with a full disk accept Paxos proposals that delete a key or keep its current value.
 	VitalBallots = true
@@ -279,9 +279,9 @@ const (
 	// MoveBlanket makes a new owner promise one Paxos ballot for all keys of a streamed partition, to replace the
 	// old owners' per-key promises.
 	MoveBlanket = true
-	// DeleteBlanket makes a causal delete go through Paxos if a replica has lost its per-key Paxos promises. A
-	// forgotten ballot could otherwise bring the deleted value back, even if the key's record shows no use of
-	// Paxos.
+	// DeleteBlanket makes a causal delete go through Paxos if a replica has lost its per-key Paxos promises. One of
+	// those promises may belong to an unfinished proposal, which could bring the deleted value back. The key's
+	// record need not show any trace of that proposal.
 	DeleteBlanket = true
 )
 
@@ -298,23 +298,23 @@ const (
 	// ReadOnce keeps a majority read from returning a last-writer-wins write that its coordinator may still retry
 	// with a higher timestamp. The write would otherwise appear to take effect twice.
 	ReadOnce = true
-	// ReadBlankets makes a replica warn a majority read if a forgotten Paxos ballot may still overwrite the
-	// replica's record. The read must not treat such a record as final. A replica forgets ballots when it restarts,
-	// for example.
+	// ReadBlankets applies when a replica has lost its per-key Paxos promises, for example in a restart. If an
+	// unfinished proposal might still overwrite a record, the replica says so in its reply. A majority read must
+	// not treat such a record as final.
 	ReadBlankets = true
-	// ReadExpiry makes a majority read that finds a just-expired value confirm the expiry with the owners, or
-	// delete the value. Otherwise a node with a slower clock could return the value again.
+	// ReadExpiry applies when a majority read finds a value that has just expired. The read must confirm the expiry
+	// with the owners, or delete the value. Otherwise a node with a slower clock could return the value again.
 	ReadExpiry = true
-	// LatePlain hides a last-writer-wins write that arrives after a newer Paxos write has read the key. The Paxos
-	// write never saw it, so version vectors would otherwise keep both values as siblings.
+	// LatePlain treats a last-writer-wins write as overwritten if it arrives after a newer Paxos write has read the
+	// key. By version vectors alone the two writes are concurrent, so readers would see both values as siblings.
 	LatePlain = true
 )
 
 // These rules govern Paxos no-op proposals, which propose a key's current value again under a new ballot to make
 // sure that it is chosen (invariant I11).
 const (
-	// Seal makes a strong call return only a value that Paxos has chosen. If that is uncertain, the call first
-	// proposes the value again.
+	// Seal keeps a strong call from returning a value before Paxos has chosen it. If the call cannot tell whether
+	// the value was chosen, it first proposes the value again.
 	Seal = true
 	// SealVersion keeps a value's version unchanged when Paxos proposes the value again.
 	SealVersion = true
@@ -330,8 +330,9 @@ const (
 	// ballot becomes the value's timestamp. With a needlessly high ballot, the old value could overwrite a newer
 	// write that the proposer has not seen.
 	LowSeals = true
-	// SealSiblings gives a key's concurrent values (siblings) new timestamps when Paxos proposes them again. If
-	// they kept their old timestamps, a merge with the record of an earlier, failed ballot could drop them all.
+	// SealSiblings gives a key's concurrent values (siblings) new timestamps when Paxos proposes them again. An
+	// earlier, failed proposal may have left a record that lists the old timestamps as overwritten. A merge with
+	// that record could otherwise drop all the values.
 	SealSiblings = true
 )
 
@@ -340,7 +341,7 @@ const (
 	// Receipts lets a proposer find out whether its interrupted Paxos write took effect. Each value lists the
 	// ballots of the recent writes that it includes, and the proposer looks for its own ballot there.
 	Receipts = true
-	// Since stores, with each value's list of recent Paxos writes, how far back the list reaches. Otherwise a
+	// Since is the rule that a value's list of recent Paxos writes must say how far back it reaches. Otherwise a
 	// proposer whose write was trimmed from the list would conclude that the write never took effect.
 	Since = true
 	// Bases makes replicas remember which last-writer-wins writes a Paxos read-modify-write was based on, so that
@@ -360,9 +361,9 @@ const (
 	// LastRun keeps DB.Update from calling the user's function again while the value from the previous attempt
 	// could still be chosen by Paxos.
 	LastRun = true
-	// Renewal applies when a CRDT update took effect although its Paxos ballot failed. The update then gives the
-	// items that it added a new dot. Another replica may list the old dot as seen without having the items, and a
-	// merge would take that for a removal.
+	// Renewal applies when a CRDT update retries after a failed Paxos ballot, and finds that its change was applied
+	// after all. The update then assigns a new dot to the added items. Another replica may list the old dot as seen
+	// without having the items, and a merge would take that for a removal.
 	Renewal = true
 	// SentExpiry makes the deletion of an expired value and the next write use separate Paxos ballots. With one
 	// ballot they would get the same version, and a conditional write could not tell them apart.
@@ -387,7 +388,8 @@ const (
 	WatchMissing = true
 	// WatchRelist makes a watch list an owner's keys again after reconnecting to that owner.
 	WatchRelist = true
-	// WatchEpoch cancels a watch's subscriptions at the owners when the owners of any partition change.
+	// WatchEpoch makes a watch subscribe and scan again whenever a partition changes owners. The keys that a
+	// partition move copies are not reported as changes.
 	WatchEpoch = true
 	// WatchResend makes an owner resend change reports until the watching node confirms them.
 	WatchResend = true

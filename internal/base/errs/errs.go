@@ -59,8 +59,8 @@ var (
 	Older        = newInternalError("an older version, which does not know the question")
 )
 
-// Replaced means that the addresses that a client knows now belong to a different cluster, so retrying does not
-// help. The client's error matches both Replaced and Unavailable.
+// Replaced means that a different cluster now answers at the client's known addresses, so retrying does not help.
+// The client's error matches both Replaced and Unavailable.
 var Replaced = newInternalError("the cluster was replaced")
 
 func newPublicError(text string) error   { return errors.New("kvstore: " + text) }

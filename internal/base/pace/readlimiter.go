@@ -19,16 +19,17 @@ const (
 // A ReadLimiter limits concurrent disk reads once they start to queue at the disk. The kernel's queue must stay
 // short, because reads in it cannot be canceled, and WAL syncs wait behind them.
 //
-// Sustained queueing halves the limit, and a period without queueing doubles it. A slow disk that serves many reads
-// in parallel keeps its concurrency, because a read takes no longer there under load than alone.
+// Sustained queueing halves the limit, and a period without queueing doubles it. Slowness alone does not count as
+// queueing: reads must take much longer than they do under light load. A slow disk that serves many reads in
+// parallel therefore keeps its concurrency.
 //
 // The zero value imposes no limit. A ReadLimiter is not safe for concurrent use.
 type ReadLimiter struct {
 	limit int
 	// limitSetAt is when limit was last computed, even if its value stayed the same.
 	limitSetAt time.Time
-	// baseline is the highest recent latency of an uncontended read, which started with fewer than MinReadLimit
-	// other reads in flight.
+	// baseline is the highest recent read latency under light load. The load is light if a read starts with fewer
+	// than MinReadLimit other reads in flight.
 	baseline   time.Duration
 	baselineAt time.Time
 	check      congestionCheck
@@ -54,8 +55,9 @@ func (d *ReadLimiter) RecordRead(now time.Time, took time.Duration, concurrent i
 	}
 	limit := d.MaxConcurrentReads(now)
 	queued := IsSlowRead(took) && took > 2*d.baseline
-	// A single slow read may be an outlier, so start a congestion check, which observes more reads before the limit
-	// is lowered. If a check began before this read and has found no queueing, it was a false alarm, so start over.
+	// A single slow read may be an outlier. Before lowering the limit, start a congestion check to observe more
+	// reads. If a check was already running when this read began and has seen no queueing, replace it as a false
+	// alarm.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
 	if queued && (!d.IsCheckingCongestion() || unrelated) {
 		d.check = congestionCheck{from: now, minConcurrent: concurrent}
@@ -101,8 +103,8 @@ const (
 	// checkTimeout is how long a check for disk congestion may remain inconclusive. After that, the next fast read
 	// cancels the check.
 	checkTimeout = time.Second
-	// queuedShare is the fraction of total read time that must be spent in queued reads before the concurrency
-	// limit is lowered.
+	// queuedShare is the threshold for lowering the concurrency limit. Reads that queued at the disk must account
+	// for this fraction of the total duration of all reads.
 	queuedShare = 0.9
 )
 

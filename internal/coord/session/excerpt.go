@@ -21,8 +21,8 @@ type KeyHistory struct {
 // ExistsInContext reports whether ctx carries a session.
 func ExistsInContext(ctx context.Context) bool { return FromContext(ctx) != nil }
 
-// CopyKeyHistories returns a copy of the session's state for keys. It first adds any new keys to the session, as far as
-// they fit. The context must carry a session.
+// CopyKeyHistories returns a copy of what the session in ctx has seen of the given keys. The session starts to
+// track any keys that are new to it. Keys for which it has no room are omitted. ctx must carry a session.
 func CopyKeyHistories(ctx context.Context, keys []string) *KeyHistories {
 	s := FromContext(ctx)
 	e := &KeyHistories{}

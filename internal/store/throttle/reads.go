@@ -15,7 +15,7 @@ import (
 const rapidGrowth = 3
 
 const (
-	// averagedReads is roughly the number of reads over which their latency is averaged.
+	// averagedReads is roughly how many recent reads make up the moving average of read latency.
 	averagedReads = 64
 	// readDelayLifetime is how long the average read latency stays valid after the last read.
 	readDelayLifetime = time.Second

@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// backgroundRate is how many bytes per second background jobs may write while client writes are not slowed down.
+	// backgroundRate is the full write rate of background jobs, in bytes per second. They get less when client
+	// writes are slow.
 	backgroundRate = 16 << 20
 	// backgroundBurst is how many bytes background jobs may write in a burst without waiting.
 	backgroundBurst = 1 << 20

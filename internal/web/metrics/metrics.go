@@ -1,6 +1,7 @@
-// Package metrics defines a node's metric series for /metrics, the console and contrib/telemetry/kvprom. That
-// module is versioned separately, and its releases must build with every later version of the store, so this
-// package's path and exported names must not change.
+// Package metrics defines a node's metric series for /metrics, the console and contrib/telemetry/kvprom.
+//
+// This package's path and exported names must not change. kvprom is versioned separately, and its releases must
+// build with every later version of the store.
 package metrics
 
 import (
