@@ -2,7 +2,8 @@ package check
 
 import "fmt"
 
-// RejectedWriteViolations checks that a value is never read if every Put of it was reported as not applied (K7).
+// RejectedWriteViolations finds the reads that returned the value of a rejected Put, that is, a Put with the
+// outcome NotApplied (checker K7). It ignores a value that another Put may have written to the same key.
 func RejectedWriteViolations(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {

@@ -92,7 +92,7 @@ type watchedKey struct {
 	put     *Op
 	version vclock.Dot
 	live    bool
-	// removed is true if the watch has reported the removal of the last value.
+	// removed is true if the watch reported a value for the key and has since reported its removal.
 	removed bool
 }
 

@@ -27,8 +27,8 @@ type Request struct {
 	// TakesSkeletons is set if the sender can compare replicas by a hash of a record's version metadata alone. That
 	// is cheaper than hashing the values too (see replica.Record.AsSkeletonDigest).
 	TakesSkeletons bool
-	// TakesWatermarks is set if the sender understands replies that begin with an expiry watermark. The watermark
-	// tells it up to what time TTLs have expired, even if its own clock is behind.
+	// TakesWatermarks is set if the sender understands replies that begin with an expiry watermark, the latest TTL
+	// deadline known to have passed. The watermark lets a sender with a slow clock recognize expired values.
 	TakesWatermarks bool
 
 	sender   string // the sender's node ID

@@ -93,8 +93,8 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 		return recordAndVersion{}, refusedToCoordinateError{errs.NotOwner}
 	}
 	if w.Mutation != nil && c.writePathOf(w) == ballotPath {
-		// This mutation needs Paxos. It was forwarded by a node of version 0.3.0, which did not use Paxos for
-		// mutations.
+		// Version 0.3.0 forwards mutations as causal writes even if they now require Paxos. Run Paxos on behalf of
+		// such a sender.
 		made, err := c.mutateStrong(ctx, w, deadline)
 		set, _ := made.Set() // A record that was just encoded always decodes.
 		return recordAndVersion{vclock.Version{Past: set.History}, GetResult{Record: made}}, err
@@ -104,9 +104,9 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	}
 	who := w.from
 	if w.Mutation != nil {
-		// Queue a node's CRDT mutations under a different name than its Updates. An Update that has lost a race
-		// reserves a place in the key's queue for its retry. A mutation with the same name would remove that
-		// reservation when it finished.
+		// The key's queue identifies each waiter by the string who, so make it differ between a node's mutations
+		// and its Updates. An Update that has lost a race reserves a place in the queue for its retry. A mutation
+		// with the same string would cancel that reservation when it finished.
 		who += " mutation"
 	}
 	began := run.Now()
@@ -235,8 +235,10 @@ func (w *Write) needsMajority(v *cluster.View) bool {
 }
 
 // replicateCausalRecord sends q, a causal write or repair, to the key's owners, and retries if the membership
-// changes. A causal write must already be synced locally. An owner that holds a different record sends that record back, and
-// replicateCausalRecord returns the merge of all such records. It takes ownership of call.
+// changes. A causal write must already be synced locally.
+//
+// Owners whose copy differs from q reply with that copy, and the result is the merge of those replies. The caller
+// must not use or release call afterwards.
 func (c *Coordinator) replicateCausalRecord(
 	ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *QuorumFailure, deadline time.Time,
 ) (ownersHold replica.Record, err error) {
@@ -268,8 +270,8 @@ func (c *Coordinator) replicateCausalRecord(
 
 // A causalAttempt is one attempt of a causal write at its coordinator.
 type causalAttempt struct {
-	// promiseForgetCount is how many times the local acceptor had discarded Paxos promises before the key was read.
-	// A higher count later means that a conflicting promise may have been discarded meanwhile.
+	// promiseForgetCount is the value of Ballots.PromiseSweepCount just before the key was read. If that count has
+	// risen since, this node may have forgotten a Paxos promise that conflicts with the write.
 	promiseForgetCount uint64
 	horizon            uint64 // the tombstone GC horizon when the local copy was read
 	dot                vclock.Dot
@@ -319,7 +321,7 @@ func (c *Coordinator) applyCausalWriteLocally(
 	}
 	local.Precondition = func(p int) bool { return c.isAttemptStillValid(v, p, &step) }
 	local.Done = func(err error) {
-		// The key stays locked until the WAL answers, even if the caller has given up.
+		// Unlock the key only now that the write has completed, even if the caller gave up earlier.
 		unlock()
 		synced <- cmp.Or(err, errs.FromStatus(local.Answers[0].Status))
 	}
@@ -335,7 +337,7 @@ func (c *Coordinator) applyCausalWriteLocally(
 	case err == nil && (failed == nil || ignoresFailure):
 		return step, nil
 	case err != nil || errs.ToStatus(failed) == replica.Uncertain:
-		// The WAL may contain the record.
+		// The record may have reached the WAL, so the write's outcome is unknown.
 		f.Unknown = true
 		return step, cmp.Or(err, failed)
 	default:
@@ -407,10 +409,11 @@ func (c *Coordinator) buildCausalRecord(
 }
 
 // awaitPendingBallot delays a causal write while a Paxos ballot on the key is in progress at this node. The ballot
-// may rewrite the key's old value, which would then survive as a sibling of the new value.
+// may store the key's old value again, which would then survive as a sibling of the new value.
 //
-// A write that needs a majority waits only briefly, because it can remove that sibling with a ballot of its own. A
-// write that needs fewer owners cannot. If it replaces a value, it waits until the ballot finishes or times out.
+// Most writes wait only briefly. A write to a majority can remove such a sibling later, with a ballot of its own. A
+// write that replaces a value without a majority has no such remedy, so it waits until the ballot finishes or times
+// out.
 func (c *Coordinator) awaitPendingBallot(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.needsMajority(v) {
@@ -459,9 +462,9 @@ func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline ti
 
 // causalWriteNeedsPaxos reports whether a causal write must go through Paxos although enough owners have
 // acknowledged it. There are two such cases:
-//   - Another owner's record includes a Paxos ballot that this node has missed.
-//   - A newer write hides the causal write, which normally calls for a retry. But a Paxos write may already have
-//     read the causal write, and a retry would then make it take effect twice.
+//   - Another owner has seen a Paxos write that this node has missed.
+//   - Another owner has a newer write that supersedes the causal write, and an ordinary retry is unsafe. Paxos may
+//     already have read the first attempt, so the write could take effect twice.
 func (c *Coordinator) causalWriteNeedsPaxos(key string, attempt *causalAttempt, ownersRecord replica.Record) bool {
 	if !ownersRecord.Found() {
 		return false
@@ -513,8 +516,8 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 			mustRetry = false
 			return strongCallIntent{replace: &joined}, nil
 		}
-		// touched means that a concurrent Touch (a change of TTL) has rewritten a value that this write meant to
-		// replace.
+		// touched is set if a concurrent Touch (a change of TTL) has stored a new copy of a value that this write
+		// should replace. The write must then be retried.
 		touched := len(paxos.WithoutCopiesOfSeenValues(f.Set, w.Seen).Siblings) < len(f.Siblings)
 		if !touched && f.MayHaveReadCausalWrite(step.dot) {
 			return strongCallIntent{}, call.failure.ErrorWithCause(errOutcomeUnknown)

@@ -22,13 +22,12 @@ type clusterScopedKey struct {
 
 // These types are keys in the ghost state, a global map that simulations keep for assertions.
 type (
-	// A sentAcceptKey is the map key under which assertions record that a Paxos accept was sent for a key and
-	// ballot.
+	// A sentAcceptKey names the ghost state entry which records that a ballot has sent its Paxos accept request.
 	sentAcceptKey struct {
 		clusterScopedKey
 		ballot uint64
 	}
-	// lastChosenBallotKey is the map key under which assertions keep a key's highest chosen Paxos ballot.
+	// A lastChosenBallotKey names the ghost state entry that holds the highest Paxos ballot chosen for a key.
 	lastChosenBallotKey clusterScopedKey
 	// A writeReadByPaxosKey identifies a last-writer-wins write that a committed Paxos update has read. Assertions
 	// use it as a map key.

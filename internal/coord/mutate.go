@@ -127,15 +127,16 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 }
 
 // MutateCausal changes a counter, set or map without Paxos. One owner merges its copy with priorRead, the record
-// that the caller has just read, and applies the mutation. Each owner's changes are thus sequential, as package
-// crdt requires. Concurrent results from different owners remain siblings until the next mutation merges them.
+// that the caller has just read, and applies the mutation. Because an owner starts from its own copy, each of its
+// changes builds on its previous one, as package crdt requires. Concurrent results from different owners remain
+// siblings until the next mutation merges them.
 func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead replica.Record) (replica.Record, error) {
 	w.priorRead = priorRead
 	return c.mutateCausal(ctx, &w)
 }
 
-// mutateCausal implements MutateCausal. It takes a pointer and makes its own copy of the Write, which is large. A
-// copy in the caller would enlarge the stack even for mutations that use Paxos.
+// mutateCausal implements MutateCausal. It takes a pointer because a Write is large: passing it by value would
+// enlarge the stack frame of mutate, which Paxos mutations use too. It does not modify *original.
 func (c *Coordinator) mutateCausal(ctx context.Context, original *Write) (replica.Record, error) {
 	w := *original
 	w.Op = OpUpdate
@@ -159,8 +160,8 @@ func holdsEmptyPlainValue(set vclock.Set, now time.Time) bool {
 }
 
 // buildMutationRecord computes the record that results from w's change to a counter, set or map. It merges this
-// node's copy with w.priorRead, and then applies the change. It returns the step argument with the record filled
-// in.
+// node's copy with w.priorRead, and then applies the change. It returns a copy of the given causalAttempt with the
+// new record, dot and version filled in.
 func (c *Coordinator) buildMutationRecord(
 	ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalAttempt, deadline time.Time,
 ) (causalAttempt, error) {
@@ -208,7 +209,8 @@ func (c *Coordinator) buildMutationRecord(
 // valuesIncludeMutation reports whether a live value already contains the effect of an earlier attempt of a
 // mutation. Even an overwritten attempt can survive, in the result of another mutation that built on it.
 //
-// It returns errOutcomeUnknown if it cannot tell, because a value's history lists only newer writes individually.
+// It returns errOutcomeUnknown if the attempt is at or below the floor of a value's history. All dots that old
+// count as seen, whether or not their writes were applied.
 func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is not a CRDT has an empty context.
@@ -229,9 +231,10 @@ type dotIssuer func(above uint64) (writeID vclock.Dot, isRetired func(vclock.Dot
 
 // assignNewDotToMutation retries a CRDT mutation by giving it a newer dot (write ID), without applying it again.
 //
-// Suppose that this node has stored the mutation, but another owner has rejected it because of a newer put. If a
-// second mutation has meanwhile built on the stored result, an ordinary retry would apply the first one twice. Nor
-// can the old dot stay, because merging with a state that has seen the put removes all items older than the put.
+// Suppose that this node has stored the mutation, but another owner has rejected it because of a newer put. The
+// mutation needs a newer dot, or a merge with a state that has seen the put would remove its items. But a second
+// mutation may have built on the stored result and so preserved it. An ordinary retry would then apply the first
+// mutation twice.
 func assignNewDotToMutation(w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.LiveValues(set, now)
 	state, err := siblings.MergeCRDTs(alive)
@@ -247,12 +250,11 @@ func assignNewDotToMutation(w *Write, set vclock.Set, now time.Time, newDot dotI
 		// attempt, so its old total is unreliable. Give up.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// A concurrent put may have erased another of this node's mutations, M. The CRDT's version vector keeps only
-	// each writer's latest dot, so the new dot would make it seem that M had been applied too. Add the put to the
-	// CRDT's history, so that M reports an unknown outcome instead of success.
+	// A concurrent put may have erased some other mutation by this node. That mutation must not report success. Yet
+	// it would appear to be applied, because the new dot implies all of this node's earlier dots. Adding the put to
+	// the CRDT's history makes the erased mutation report an unknown outcome instead.
 	//
-	// That is unnecessary if the CRDT already has a write that this node made after the put, because no mutation is
-	// missing in that case.
+	// Skip this if the CRDT already has a write that this node made after the put. No mutation is missing then.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -275,8 +277,9 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 		return next, err
 	}
 	if next.Tombstone {
-		// The tombstone of an emptied set or map remembers which items were removed. A write that replaces such a
-		// tombstone must keep that information. A removal through Paxos is exempt, because it does not replace it.
+		// The tombstone of an emptied set or map remembers which items were removed. If the key has such a
+		// tombstone, the new one must carry that information over. A removal through Paxos need not, because it
+		// leaves the old tombstone in place.
 		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsTombstoneOfEmptiedCollection)
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
@@ -378,9 +381,9 @@ func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vcl
 	}
 	// Create the counter by adding the stored number to an empty counter.
 	//
-	// kvstore's Redis server may be converting the same value. Both use the same idempotency key, so that the
-	// number counts only once. The addition gets a separate dot (write ID), because w's dot may be needed for w's
-	// own idempotency key.
+	// kvstore's Redis server may be converting the same value. This addition uses the same idempotency key as the
+	// server's, so that the number counts only once. It does not share a dot (write ID) with w's mutation, which
+	// may have an idempotency key of its own.
 	start := crdt.Mutation{Kind: crdt.CounterKind, Delta: number, Request: "\x00" + strconv.FormatInt(number, 10)}
 	counter, err := crdt.State{}.Apply(start, paxos.WriteIDForBallot(dot.Stamp-1))
 	if err == nil {
@@ -409,8 +412,8 @@ func isEmptySet(value []byte, previousContext vclock.History, mutationID vclock.
 // counter keeps one total per actor, and would grow with every restart. To prevent that, a writer moves the totals
 // of retired actors into its own total. See crdt/DESIGN.md.
 //
-// If two owners moved the same total, it would count twice. So in each round of tombstone GC, only one of the
-// owners that coordinate mutations gets a predicate. The others get nil.
+// If two owners moved the same total, it would count twice. So each round of tombstone GC allows only one owner to
+// move totals. On all other owners, retiredActorFilter returns nil.
 func (c *Coordinator) retiredActorFilter(v *cluster.View, partition int, attempt *causalAttempt) (isRetired func(vclock.Dot) bool) {
 	if v.Moving(partition) {
 		return nil

@@ -14,10 +14,12 @@ import (
 
 // A strongMutation tracks a change to a counter, set or map across its Paxos attempts.
 //
-// A change can take effect although its own ballot failed, because a later ballot may find it and commit it. Such a
-// change gets a new dot (write ID) before it is acknowledged (rule: renewed-dot). A merge removes an item if the
-// other replica has seen the item's dot but lacks the item. No replica has seen the new dot. With the old dot the
-// change could be lost, as in TestSimChangeOutlastsALostBallot:
+// A change can take effect although its own ballot failed, because a later ballot may find it and commit it. Before
+// such a change is acknowledged, it gets a new dot (write ID) that no replica has seen (rule: renewed-dot).
+//
+// The old dot is unsafe. A merge removes an item if the other replica has seen the item's dot but lacks the item.
+// And a replica that has seen one ballot appears to have seen all lower ones, because version vectors treat Paxos
+// as a single writer. TestSimChangeOutlastsALostBallot shows how the change could be lost:
 //
 //  1. Ballot 10 adds an element to a set with dot 10, reaches only owner A, and is preempted.
 //  2. Ballot 20 lacks the element, and reaches only C. A write at consistency level One builds on C's value. All
@@ -37,8 +39,8 @@ type strongMutation struct {
 // timestamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
-// issueWriteID returns and remembers the dot (write ID) for this attempt of the mutation. Its timestamp is the Paxos
-// ballot number, or above+1 if that is higher.
+// issueWriteID returns and remembers the dot (write ID) for this attempt of the mutation. Its timestamp is the
+// Paxos ballot number, raised if necessary to exceed the given timestamp.
 func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint64) vclock.Dot {
 	d := paxos.WriteIDForBallot(max(prepared.Ballot, above+1))
 	c.dots = append(c.dots, d)
@@ -48,10 +50,10 @@ func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint6
 // replacePlaceholderDots tags the items that a Redis script added to a CRDT with the dot (write ID) of the
 // current Paxos ballot. It records the items in c.Mutation, and returns the value to write.
 //
-// The script runs without knowing the ballot, so it makes up dots, which may be lower than the ballot. Storing
-// those dots could lose the items. Suppose that an item has the made-up dot 15. A replica that has seen ballot 20
-// appears to have seen dot 15 too, because all ballots share one version vector entry. That replica lacks the item,
-// so a merge would treat the item as removed.
+// The script does not know the ballot, so it gives its items placeholder dots. Storing those could lose the items.
+// Suppose that an item's placeholder has timestamp 15. Version vectors treat Paxos as a single writer, so a replica
+// that has seen ballot 20 appears to have seen that item. Since the replica lacks the item, a merge would treat it
+// as removed.
 func (c *strongMutation) replacePlaceholderDots(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	if !crdt.Encoded(value) || (len(alive) == 1 && bytes.Equal(value, alive[0].Value)) {
 		return value
@@ -76,8 +78,8 @@ func (c *strongMutation) replacePlaceholderDots(prepared *paxos.PrepareResult, a
 	return state.Append(nil)
 }
 
-// applySetChange returns the encoded result of change, with the dot (write ID) of the current Paxos ballot. The result
-// is valid until the next call.
+// applySetChange applies a change to its set as a write of the current Paxos ballot, and returns the encoded set.
+// The result is valid until the next call.
 func (c *strongMutation) applySetChange(prepared *paxos.PrepareResult, change *SetChange) (value []byte, err error) {
 	c.Mutation = &change.Mutation
 	set := change.Set.See(prepared.History)
@@ -110,11 +112,12 @@ func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos
 }
 
 // reassignWriteID gives a new dot (write ID) to the CRDT items that a mutation added. It is needed when the
-// mutation's Paxos ballot failed, but a later ballot found the items and kept them. A replica that never received
-// the items may still list their old dot as seen. A merge with that replica would treat the items as removed. The
-// error is errOutcomeUnknown if such a merge may already have happened.
+// mutation's Paxos ballot failed, but a later ballot found the items and kept them. Under their old dot, a merge
+// could mistake the items for removed ones, as explained at strongMutation. The error is errOutcomeUnknown if that
+// may already have happened.
 //
-// f holds the key's current record, and applied is the ID of the failed attempt's write.
+// f holds the key's current record. The last argument identifies the write that took effect although its ballot
+// failed.
 func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (strongCallIntent, error) {
 	if !c.addsCRDTItem() {
 		return strongCallIntent{}, nil
@@ -125,8 +128,8 @@ func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, 
 	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issueWriteID(f, state.Context().Max().Stamp))
 	switch {
 	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsTombstoneOfEmptiedCollection):
-		// The key was deleted or has expired since the mutation took effect, so no item is left that needs a new
-		// ID.
+		// The key was deleted or has expired since the mutation took effect. The items that the mutation added are
+		// gone, so there is nothing to update.
 		return strongCallIntent{}, nil
 	case !found && f.MayIncludeWriteNewerThan(applied):
 		return strongCallIntent{}, errOutcomeUnknown
@@ -144,7 +147,7 @@ func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, 
 	return strongCallIntent{renew: &paxos.ProposedValue{Sibling: renewed, Causal: true}}, nil
 }
 
-// addsCRDTItem reports whether there is a mutation, and it adds a count, set element or map value.
+// addsCRDTItem reports whether c.Mutation adds to a counter, set or map. It returns false if c.Mutation is nil.
 func (c *strongMutation) addsCRDTItem() bool { return c.Mutation != nil && addsCRDTItem(c.Mutation) }
 
 // addsCRDTItem reports whether a mutation adds a count, an element or a value. A removal does not.

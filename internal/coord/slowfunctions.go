@@ -13,8 +13,8 @@ import (
 // success instead of in arrival order.
 const reorderAbove = maxBatchTime / 5
 
-// maxSharedLease caps hangTimeout, so that earlier slow Updates of a key do not make other calls wait too long for
-// an Update function that hangs.
+// maxSharedLease is the upper limit of hangTimeout. That timeout grows with the run time of a key's recent Update
+// functions. Without a limit, one very slow function would let the next one block the key for too long.
 const maxSharedLease = 4 * time.Second
 
 // A runTimeEstimate estimates how long a key's Update functions take. It rises immediately and decays gradually.
@@ -51,8 +51,7 @@ func (q *keyQueue) reorderSlowUpdatesLocked() {
 	rank := func(c *strongCall) int {
 		switch {
 		case c.lease > initialLease:
-			// The call's Update function has already produced a result: c.lease grows only when that function
-			// returns.
+			// A call's lease is extended only after its Update function returns, so this call already has a result.
 			return hasResult
 		case c.runsFunction && c.deadline.Before(needed):
 			return lacksTime

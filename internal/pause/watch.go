@@ -22,9 +22,9 @@ const (
 	Longest = time.Second
 	// heartbeatInterval is how often a Watch records that the process is running.
 	heartbeatInterval = Longest / 4
-	// quietPeriod is how long a socket must stay empty after a process pause for its next input to count as fresh.
-	// It must be long enough for the resumed process to read the sockets that have old input, and to accept the
-	// queued connections.
+	// quietPeriod separates new requests from those that may have waited through a process pause. Input counts as
+	// new if its socket first stayed empty for this long after the pause. The period must be long enough for the
+	// resumed process to read all waiting input and accept the queued connections.
 	quietPeriod = 500 * time.Millisecond
 )
 

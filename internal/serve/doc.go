@@ -1,5 +1,5 @@
-// Package serve is the server side of client connections. It limits the resources that clients use, runs their
-// calls, and refuses new calls when the node closes. A Node executes the calls themselves.
+// Package serve is the server side of client connections. It passes the clients' calls to a Node for execution,
+// limits the resources that clients use, and refuses new calls when the node closes.
 //
 //	accepting requests, draining       serve.go
 //	authentication and authorization   access.go

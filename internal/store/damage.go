@@ -16,10 +16,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// DataLossTracker tracks the data that this node may have lost: a corrupt table or WAL segment that was quarantined, writes
-// that were never synced, or the writes missing from a stale directory. The engine persists the affected ranges and
-// rejects reads of them. The node is an incomplete owner of the partitions that they overlap
-// (rule: incomplete-owner):
+// DataLossTracker tracks the data that this node may have lost. Data is lost when a corrupt table or WAL segment is
+// quarantined, when a crash drops unsynced writes, or when the node starts from a stale directory. The engine
+// persists the affected token ranges and rejects reads of them. Until they are recovered, the node is an incomplete
+// owner of their partitions (rule: incomplete-owner):
 //
 //	   SignalCorruption, MarkStaleDirectory     PrepareRecovery
 //	complete ───────────────────────> incomplete ─────────> horizons reset, new causal actor
@@ -166,8 +166,9 @@ func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 	}
 	err := s.Horizons.ResetHorizons(partitions)
 	if err == nil && partitions.Len() > 0 {
-		// Stop keeping tombstones for the archive's next incremental backup, which is valid only if it has every
-		// delete. This node may have lost tombstones that the other owners have already purged.
+		// This node may have lost tombstones that the other owners have already purged. An incremental backup must
+		// contain every delete, so the node can no longer make its next one. Stop keeping tombstones for that
+		// backup.
 		err = s.Hold.Release()
 	}
 	if err == nil {
@@ -313,12 +314,12 @@ func (d *DataLossTracker) damagedSystemRanges() (parts []lsm.Range) {
 	return parts
 }
 
-// RestoreSystemKeys rewrites the node's metadata from memory after some of it was lost on disk. If the metadata is
-// missing from memory too, the node no longer knows which old writes it promised to reject. It then rejects all
-// writes up to l.UpTo, the time of the loss.
+// RestoreSystemKeys rewrites the node's metadata from memory after some of it was lost on disk. The metadata
+// includes the closed timestamps, up to which the node must reject writes. If metadata is missing from memory too,
+// they are all raised to l.UpTo, the time of the loss.
 //
-// repairOtherMetadata lets other packages do the same for their metadata. It receives l.UpTo if metadata was
-// missing from memory, and 0 otherwise.
+// It then calls repairOtherMetadata, so that other packages can rewrite their own metadata. The argument is l.UpTo
+// if metadata was missing from memory, and 0 otherwise.
 func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, repairOtherMetadata func(closed uint64) error) error {
 	s := d.store
 	parts := d.damagedSystemRanges()
@@ -351,9 +352,9 @@ func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, repairOtherMetadata func
 // detectLostUnsyncedWrites marks all partitions as missing data if the node crashed while using an asynchronous
 // sync policy (rule: unsynced-lost). It also saves whether this run uses such a policy.
 //
-// A node started from a checkpoint also looks as if it had crashed, but is handled as an outdated copy instead.
-// That preserves its tombstone GC horizons. A restore from several checkpoints needs the horizons to tell deleted
-// keys from missing keys, or it could resurrect deleted ones.
+// Starting from a checkpoint looks like a crash, but does not count as one here. The directory is treated as stale
+// instead, which preserves its tombstone GC horizons. Without the horizons, a restore from several checkpoints
+// could mistake a deleted key for a missing one, and resurrect it.
 func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	s := d.store
 	isAsync := s.cfg.Sync != lsm.SyncAlways
@@ -378,7 +379,7 @@ func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	case !isAsync && wasAsync:
 		err = s.Keys.Remove(keyAsyncSync)
 		if errors.Is(err, lsm.ErrNoSpace) {
-			err = nil // The disk is too full to record that writes are synced again. The next start retries.
+			err = nil // The disk is too full to remove the flag. The next start retries.
 		}
 	}
 	d.asyncSync = isAsync && err == nil
@@ -397,8 +398,8 @@ func (d *DataLossTracker) close() error {
 // recovering the data.
 //
 // A replacement rejects client writes to a partition until it has recovered that partition. The old node may still
-// be running. If both nodes counted as the same owner, two quorums could have no node in common. After recovery, so
-// many owners know of the replacement that no quorum can count the old node.
+// be running. If both nodes counted as the same owner, two quorums could have no node in common. After recovery,
+// enough owners know of the replacement to keep the old node out of every quorum.
 func (d *DataLossTracker) IsReplacingLostNode() bool { return d.unwritable.Load() != nil }
 
 func (d *DataLossTracker) isUnwritable(partition int) bool {
@@ -415,9 +416,9 @@ func (d *DataLossTracker) updateUnwritablePartitions(place *Place) {
 	}
 }
 
-// beginReplacingLostNode marks all partitions as missing data if this node joins in place of a member that lost its
-// directory. The caller must save the returned metadata together with the epoch. Until then the call may safely be
-// repeated.
+// beginReplacingLostNode checks whether this node is joining in place of a member that lost its directory. If so,
+// it marks all partitions as missing data. The caller must save the returned system keys together with the epoch in
+// which the node joins. Until then the call may safely be repeated.
 func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]SystemKeyUpdate, error) {
 	s := d.store
 	if place.Predecessors(s.Self.UID) == nil || !defences.Replacement {
@@ -441,8 +442,9 @@ func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]SystemKeyUpdat
 // BlockWritesIfReplacingNode applies only to a node that is replacing a lost member. It blocks writes to the
 // partitions whose data has not been recovered yet.
 //
-// A flag on disk lets the replacement continue after a restart, and is removed once all partitions are recovered.
-// If metadata was lost to corruption, a missing flag counts as set.
+// The system key keyReplacing keeps writes blocked across restarts, and is removed once all partitions are
+// recovered. Corruption may destroy that key. So if a node has replaced a member and has lost system keys, it
+// assumes that the key was set.
 func (d *DataLossTracker) BlockWritesIfReplacingNode() error {
 	s := d.store
 	begun := s.Keys.Get(keyReplacing) != nil

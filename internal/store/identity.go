@@ -209,8 +209,9 @@ func (s *Store) mayBeReplicated() bool {
 	return s.cfg.Listen != "" && s.cfg.N > 1
 }
 
-// An Identity is a second copy, in a separate file, of a node's essential metadata: its names and its known epochs.
-// It is used only if the primary copy in the engine is lost. The file is described in lsm/FORMAT.md.
+// An Identity holds a node's essential metadata: its cluster name, ID, UID and known epochs. It is stored in a
+// separate file, as a fallback in case the primary copy in the engine is lost. The file is described in
+// lsm/FORMAT.md.
 type Identity struct {
 	Cluster, ID string
 	UID         uint64

@@ -14,9 +14,9 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// This file sets a node's data aside so that it can rejoin its cluster empty. Only the identity file stays in
-// place. It gives the empty node its name and cluster, just as if the engine's data had been lost
-// (rule: set-aside).
+// This file sets a node's data aside so that the node can rejoin its cluster empty (rule: set-aside). Only the
+// identity file stays in place. Like any node that has lost its data, the empty node then reads its ID and its
+// cluster from that file.
 
 const (
 	// setAsideDir is the subdirectory to which a node moves its old data before it rejoins the cluster empty.
@@ -49,8 +49,8 @@ func (s *Store) SaveMembershipConflict(c MembershipConflict) error {
 	return s.writeIdentity(s.MembershipConflictPath(), &Identity{s.cfg.Cluster, c.ID, s.Self.UID, []*topology.Epoch{c.Epoch}})
 }
 
-// LoadMembershipConflict returns the saved record that another cluster lists this node as a member, if any. It ignores
-// a corrupt file, because the conflict is detected again when that cluster's members dial this node.
+// LoadMembershipConflict returns the conflict that SaveMembershipConflict saved, if any. It ignores a corrupt file,
+// because the conflict is detected again when members of the node's original cluster dial it.
 func (s *Store) LoadMembershipConflict() (c MembershipConflict, ok bool) {
 	b, _ := readFile(s.cfg.FS, s.MembershipConflictPath())
 	id, err := DecodeIdentity(b)
@@ -69,8 +69,8 @@ func isNodeRemovedInEpoch(e *topology.Epoch, uid uint64) bool {
 	return i < 0 || e.Standing(i).Expelled
 }
 
-// epochToRejoin returns an epoch of the cluster that the node should join with an empty directory, or nil if it
-// should keep its data.
+// epochToRejoin decides whether the node must set its data aside and rejoin empty. If so, it returns an epoch of
+// the cluster to join. Otherwise it returns nil.
 func (s *Store) epochToRejoin() *topology.Epoch {
 	chain, err := s.storedEpochs()
 	if err != nil || len(chain) == 0 || s.cfg.Listen == "" {
@@ -111,8 +111,9 @@ func (s *Store) moveDataAsideForRejoin(epochToJoin *topology.Epoch) error {
 	return nil
 }
 
-// prepareDirForOldData prepares for moving the node's data into the given directory. It deletes the data that an
-// earlier rejoin left there, and writes the metadata files that must exist once the data has moved.
+// prepareDirForOldData makes oldDataDir ready to receive the node's data. It deletes any data from an earlier
+// rejoin, and saves the node's identity and the name of its cold storage directory there. It then writes
+// epochToJoin to the node's own identity file.
 func (s *Store) prepareDirForOldData(oldDataDir string, epochToJoin *topology.Epoch) error {
 	fsys := s.cfg.FS
 	engine := s.tree.Identity()
@@ -143,8 +144,8 @@ func (s *Store) prepareDirForOldData(oldDataDir string, epochToJoin *topology.Ep
 func (s *Store) deleteDataOfEarlierRejoin(oldDataDir, currentColdDir string) error {
 	fsys := s.cfg.FS
 	if _, err := fsys.Stat(DataDir(oldDataDir)); errors.Is(err, fs.ErrNotExist) {
-		// The old data directory is gone, but an operator may have moved it elsewhere to preserve it. It would then
-		// still need its tables on cold storage, so do not delete them.
+		// Leave cold storage alone. An operator may have moved the old data directory elsewhere to preserve it, and
+		// that directory would still refer to tables on cold storage.
 		return nil
 	}
 	cold, _ := readFile(fsys, path.Join(oldDataDir, coldDirFileName))

@@ -43,8 +43,9 @@ type WriteBatch struct {
 	// Precondition, if not nil, is called with each record's partition just before the write. If it returns false,
 	// the record is rejected with replica.Behind. It must not block.
 	Precondition func(p int) bool
-	// CanReread makes ApplyWrite return Reread for a record that is old enough to resurrect a deleted key, instead
-	// of rejecting it. The caller can then check with the other owners. It applies only to single-record writes.
+	// CanReread is set if the caller can ask the other owners whether they still have the record. That matters if
+	// the record is old enough to resurrect a deleted key. Instead of rejecting it, ApplyWrite then requests that
+	// check by returning Reread. CanReread applies only to single-record writes.
 	CanReread bool
 	// CanWait is set if the caller can wait for a Paxos round that is in progress on the key. ApplyWrite then
 	// returns KeyLeased instead of disrupting the round.
@@ -70,7 +71,7 @@ type WriteBatch struct {
 	store     *Store
 	batch     []lsm.Record     // the records that were accepted
 	accepted  []acceptedRecord // one for each record in batch
-	checksums checksumDelta    // what batch adds to the partition checksums
+	checksums checksumDelta    // the change that the accepted records make to the partition checksums
 
 	onLogged func(error) // w.finish, bound once so that a write allocates nothing
 }
@@ -79,10 +80,10 @@ type WriteBatch struct {
 // in advance, because the caller may have reused the record's memory by then.
 type acceptedRecord struct {
 	index           int              // index in WriteBatch.Records
-	trackVisibility bool             // a coordinator may need to know whether readers could see this write
-	parent          vclock.Dot       // for a Paxos write, the ID of the last-writer-wins write that it was computed from
+	trackVisibility bool             // whether to track if the write becomes its key's newest version
+	parent          vclock.Dot       // ID of the plain write on which this Paxos write was built, if any
 	paxosSibling    vclock.Dot       // if a causal record includes a version written by Paxos, that version's ID
-	promise         paxos.PromiseRef // for a Paxos write, the promise of its key
+	promise         paxos.PromiseRef // the Paxos promise to update once this Paxos write is stored, if any
 }
 
 // addToBatch adds rec, the engine form of w.Records[i], to the batch.
@@ -176,12 +177,12 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 	return Handled
 }
 
-// mustTrackReadVisibility reports whether this node must track rec's visibility to readers. Before a coordinator retries
-// a write with a new timestamp, it needs to know whether the first attempt was ever the key's newest version. If
-// so, a reader may have seen it, and the retry could apply the write twice (rule: plain-once).
+// mustTrackReadVisibility reports whether this node must track if rec ever becomes its key's newest version. A
+// coordinator needs to know that before it retries the write with a new timestamp. If a reader may have seen the
+// first attempt, the retry could apply the write twice (rule: plain-once).
 //
-// Only last-writer-wins and Paxos writes are tracked. A copy that arrives through repair is tracked too, unless the
-// client's call has already timed out.
+// Tracking applies to last-writer-wins and Paxos writes. It is skipped for a copy that arrives through repair after
+// the client's call has timed out.
 func (s *Store) mustTrackReadVisibility(w *WriteBatch, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
@@ -211,14 +212,17 @@ func (s *Store) ApplyWriteAndWait(w *WriteBatch) error {
 }
 
 // CheckAcceptsWrites returns OK if this node currently accepts writes. It returns NotReady while a new node is
-// joining an empty cluster, and NoSpace if a full disk blocks writes. After it has returned OK, this node no longer
-// counts as empty.
+// joining an empty cluster, and NoSpace if a full disk blocks writes.
+//
+// Returning OK also marks this node as holding data, so it will refuse any later join that assumes an empty
+// cluster.
 func (s *Store) CheckAcceptsWrites() replica.Status {
 	s.Clock.RecordWriteActivity()
 	asyncNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
 	if asyncNotRecorded && !s.Place().Alone() {
-		// The disk is so full that the node could not yet record that it syncs asynchronously. Reject writes until
-		// it has. Otherwise, after a crash, the node would not know that it may have lost acknowledged writes.
+		// This node acknowledges writes before syncing them, but a full disk has kept it from saving the flag that
+		// says so. Reject writes until the flag is saved. Otherwise, after a crash, the node would not know that it
+		// may have lost acknowledged writes.
 		return replica.NoSpace
 	}
 	admitted := s.JoinFence.admitWrite()
@@ -303,8 +307,8 @@ func (s *Store) ackReadRepairIfInMemory(w *WriteBatch, rec *lsm.Record) (acked b
 	})
 }
 
-// AckReadRepairIfAlreadyStored completes a single read repair if its record is already stored, and reports whether it did.
-// Unlike ApplyWrite, it may block on the disk and works on a full volume.
+// AckReadRepairIfAlreadyStored acknowledges w, a read repair of one record, if that record is already stored. It
+// reports whether it did so. Unlike ApplyWrite, it may block on a disk read, and it needs no free disk space.
 func (s *Store) AckReadRepairIfAlreadyStored(w *WriteBatch) (acked bool) {
 	c, err := s.Read(w.Records[0].Key)
 	// Validate the request after the read, so that a change of the partition's owners during the read is noticed.
@@ -335,12 +339,12 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	return replica.ManyAnswer{Dot: s.Ballots.overwriteToReportToReader(token, d, newer)}
 }
 
-// RejectionForForgottenPromises returns a reply that rejects the read repair of write d. It is used when a Paxos
-// ballot may still overwrite d, but this node cannot be sure because it has forgotten its promises, for example in
-// a restart.
+// RejectionForForgottenPromises returns a reply that rejects the read repair of write d as a precaution. This node
+// has forgotten some Paxos promises, for example in a restart, and one of them may be for a ballot that will
+// overwrite d.
 //
 // The reply carries d in its Dot field, which distinguishes it from other rejections. Reads limited to one data
-// centre ignore it.
+// centre ignore this kind of rejection.
 func RejectionForForgottenPromises(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
@@ -435,7 +439,7 @@ func (s *Store) mayAckImmediately(w *WriteBatch) bool {
 const walActiveWindow = 20 * time.Millisecond
 
 // wasWALRecentlyActive reports whether the WAL was making progress around time t, which shows that the disk was not
-// hung. It compares t with the start time of the last client write that a group commit completed.
+// hung. That is the case if the last client write to be committed arrived within walActiveWindow of t.
 func (s *Store) wasWALRecentlyActive(t time.Time) bool {
 	return time.Duration(t.UnixNano()-s.walActiveAt.Load()).Abs() < walActiveWindow
 }
@@ -451,8 +455,8 @@ func (w *WriteBatch) finish(err error) {
 		w.store.Throttle.RecordWriteEnd(w.Began, w.batch, err)
 	}
 	if err != nil {
-		// The WAL can report a failure on any goroutine, outside a group commit. The Done callback must therefore
-		// not postpone any work until the end of the group commit (Config.GroupDone), which may never come.
+		// The WAL can report a failure on any goroutine, outside a group commit, so no call of Config.GroupDone is
+		// certain to follow. Tell the Done callback to finish all its work itself.
 		w.InGroup = false
 		w.store.recordIfNoSpaceError(err)
 	}

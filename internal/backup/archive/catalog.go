@@ -29,11 +29,11 @@ type Catalog struct {
 	heads      map[Name]*Upload
 	// uploads lists the intact uploads, from which Histories is built.
 	uploads []*Upload
-	// unreadable records the uploads in which a page turned out to be missing or corrupt. Each upload is keyed by
-	// the name of its first part object.
+	// unreadable holds the error for each upload whose data turned out to be partly missing or corrupt. The map key
+	// is the upload's partName(0).
 	unreadable map[Name]*BadObjectError
-	// lost holds the unreadable token ranges that a partial restore has found in each upload. Each upload is keyed
-	// by the name of its first part object.
+	// lost holds the token ranges that a partial restore could not read from each upload. The map key is the
+	// upload's partName(0).
 	lost map[Name]lostTokenRanges
 	// compactedSegments lists the log segments that are redundant because they were compacted into another, intact
 	// segment.
@@ -182,8 +182,8 @@ func (c *Catalog) sortedUploadNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {
 		if a.Kind == Placement && b.Kind == Placement {
-			// A node may upload the same cluster topology several times. The latest copy should come first, because
-			// it has the newest encryption key. Clear the start times, so that the copies are sorted by end time.
+			// A node may upload the same cluster topology several times. Ignore when these uploads started, so that
+			// the one that ended last comes first. It has the newest encryption key.
 			a.From = 0
 			b.From = 0
 		}

@@ -11,8 +11,7 @@ import (
 // This file asserts the invariants of coverage.go and prune.go when the build tag "invariants" is set. Each check
 // computes its answer differently from the code that it checks. The checks use only the headers in memory.
 
-// assertCoverageInvariants asserts that the restorable times computed for each partitionSetCoverage satisfy their
-// invariants.
+// assertCoverageInvariants cross-checks the times to which h says that each partition can be restored.
 func (h *History) assertCoverageInvariants(ownerChangeEpochs []uint64) {
 	for _, c := range h.classes {
 		c.assertPartitionsShareCoverage(ownerChangeEpochs)
@@ -55,9 +54,9 @@ func (c *partitionSetCoverage) assertQuorumUploadedLogsUpTo(at int64) {
 		c.partition, at)
 }
 
-// assertReportedTimeIsRestorable asserts that a time which the archive's status reports as restorable really is restorable.
-// The two could disagree because the status takes a shortcut: it only checks that a read quorum of owners has
-// archived all its data up to that time.
+// assertReportedTimeIsRestorable checks a shortcut that the archive's status takes. The status calls a time
+// restorable once a read quorum of owners is fully archived up to that time. The exact computation, c.covered, must
+// agree.
 func (c *partitionSetCoverage) assertReportedTimeIsRestorable() {
 	if len(c.intervals) == 0 {
 		return
@@ -156,8 +155,8 @@ func (h *History) assertRestorableAfterPruning(afterPruning *History, from int64
 	// Pruning selects uploads by the times in their names, whereas a restore selects them by their records'
 	// timestamps. Check that pruning still deletes nothing that a restore would read.
 	for _, c := range afterPruning.classes {
-		// Visit the base backups newest first, as a restore does. Skip a backup if newer ones can restore all its
-		// retained times, because no restore would choose it.
+		// Visit the base backups newest first, as a restore does. Only times in the retention period matter. Skip a
+		// backup if it can restore nothing beyond what newer backups can, because no restore would choose it.
 		var byNewer Spans
 		for _, b := range slices.Backward(c.bases) {
 			times := intersection(b.covered, kept)

@@ -34,11 +34,11 @@ func (v *PointInTimeView) planRead(token uint64) readPlan {
 	return c.planReadFromBaseBackup(c.chooseBaseBackup(v.Reached, basedBy), token, v.At)
 }
 
-// chooseBaseBackup returns the base backup from which to start a restore to restoreTime. The archive has all
-// acknowledged writes up to completeUntil, which must be restorable.
+// chooseBaseBackup returns the base backup from which to start a restore to restoreTime. The restore must include
+// every write acknowledged up to the time completeUntil. The caller must ensure that this time is restorable.
 //
 // It picks the newest backup that meets either condition:
-//   - Some time in [completeUntil, restoreTime] can be restored from the backup.
+//   - The backup and the log together can restore some time in [completeUntil, restoreTime].
 //   - The backup finished in (completeUntil, restoreTime], and incompleteBaseBackups does not list it. Such a
 //     backup may hold writes that the log lacks, for example if an upload buffer overflowed just before shutdown.
 func (c *partitionSetCoverage) chooseBaseBackup(completeUntil, restoreTime int64) *baseBackup {
@@ -52,8 +52,8 @@ func (c *partitionSetCoverage) chooseBaseBackup(completeUntil, restoreTime int64
 	return &c.bases[i]
 }
 
-// incompleteBaseBackups returns the base backups that a restore must skip in favour of an older one. Even with the
-// log replayed on top, they may lack a write that was acknowledged by completeUntil.
+// incompleteBaseBackups returns the base backups that a restore must skip. Starting from one of them could lose a
+// write that was acknowledged at or before the time completeUntil, even after the log is replayed.
 //
 // That is possible because a base backup holds the data of just one replica. A write that the replica missed may be
 // archived only in another replica's older backup (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
@@ -91,9 +91,9 @@ func (c *partitionSetCoverage) uploadsToReplay(b *baseBackup, restoreTime int64)
 			holders[t.epoch.Members[i].UID] = true
 		}
 		if t.forced && t.next <= b.epoch {
-			// An owner was removed by force before the base backup was taken, and the cluster may have lost writes
-			// as a result. Forget the owners collected so far, because replaying their logs would bring the lost
-			// writes back.
+			// An owner was removed by force before the base backup was taken, so the cluster may have lost writes
+			// and carried on without them. Ignore the nodes that held the partition only before that removal.
+			// Replaying their logs would restore writes that the cluster no longer had.
 			clear(holders)
 		}
 	}

@@ -23,8 +23,8 @@ type Config struct {
 	// BufferBytes limits the buffer that collects the next log segment. A second buffer may be uploading at the
 	// same time.
 	BufferBytes int
-	// DiskIsShort reports whether the node is low on disk space. If so, a stuck archiver stops retaining
-	// tombstones.
+	// DiskIsShort reports whether the node is low on disk space. The archiver normally keeps tombstones from being
+	// purged until they are archived. It gives that up if archiving is stuck and space is low.
 	DiskIsShort func() bool
 	LocalState  *LocalState
 	// AutoRestoreSource is the archive that the cluster restores automatically after all nodes have stopped, or
@@ -44,8 +44,9 @@ type Archiver struct {
 	maintenance maintenanceWorker
 	idCounter   atomic.Uint64
 	opened      time.Time
-	noRetries   atomic.Bool // set by StopRetrying
-	// moveDelayBegan is when ShouldDelayPartitionMove began its latest delay. It is zero once the gaps are filled.
+	noRetries   atomic.Bool // makes Close give up when an upload fails
+	// moveDelayBegan is when rebalancing last started to wait for owners to fill gaps in their archived logs.
+	// ShouldDelayPartitionMove resets it to zero when no owner is filling a gap.
 	moveDelayBegan time.Time
 
 	mu struct {

@@ -37,14 +37,14 @@ const (
 // A memberProgressReport describes one member's archiving progress. Its times are Unix milliseconds.
 type memberProgressReport struct {
 	// Through is the end time of the member's last log segment. Current is the time up to which the member has
-	// nothing left to upload. It is later than Through only if the member has been idle, and by at most
-	// archive.Heartbeat.
+	// nothing left to upload. The two are equal on a busy member. On an idle member, Current may be up to
+	// archive.Heartbeat later.
 	Through, Current int64
 	// Stream identifies the gapless sequence of log segments that the member is uploading. Version 0.4.0 sends
 	// neither Stream nor Counting.
 	Stream uint64
-	// Since is the time from which the list in Counting is valid. It is 0 if the reporting member cannot tell,
-	// because its own data is not fully archived or its last audit is out of date.
+	// Since is the time from which the members listed in the Counting field are known to be fully archived. It is 0
+	// if the reporting member's own data is not fully archived, or its last audit is out of date.
 	Since int64
 	// Counting lists the members whose data is fully archived, by the IDs of their log streams. Only their uploads
 	// count towards the quorum that makes a time restorable.
@@ -69,7 +69,8 @@ func (a *Archiver) localReport() memberProgressReport {
 	r := memberProgressReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.ownershipEpoch,
 		Audited: known.at, Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
-		// Read the time before checking for writes, so that no earlier write is overlooked.
+		// Read the clock first. Otherwise a write could arrive between the check below and the clock reading, and
+		// be reported as archived.
 		now := a.collector.now()
 		if !a.collector.hasUnarchivedChanges() && a.lastLogSegment() == last {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
@@ -171,8 +172,9 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	uploaded := latestRestorableMillis(v, reports, func(r *memberProgressReport) int64 { return r.Through })
 	a.mu.Lock()
 	if covered == nil && a.store.Clock.PhysicalTime().Sub(archive.TimeFromMillis(a.mu.reportedUntil)) > a.Keep {
-		// No member reports any restorable time, and the cached time is older than the retention period. Forget the
-		// cached time, because a former member may have pruned the uploads that it relied on.
+		// No member reports any restorable time, and the time remembered from earlier Status calls is older than
+		// the retention period. Stop reporting that time. A node that has since left may have pruned the uploads
+		// needed to restore it.
 		a.mu.reportedUntil = 0
 		a.mu.uploadedUntil = 0
 	}
@@ -209,7 +211,8 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 
 // explainStall names the members that keep the archive from advancing, and says what to do.
 func (a *Archiver) explainStall(v *cluster.View, reports []memberProgressReport, behind time.Duration) string {
-	// A node without new writes uploads less often, so allow for four times the usual time between uploads.
+	// A member counts as slow if its uploads are more than maxLag behind. The limit allows for several upload
+	// intervals, because an idle node uploads less often.
 	maxLag := stallThreshold/2 + 4*a.Every
 	var failing, silent, catchingUp, slow []string
 	for i, r := range reports {
@@ -239,7 +242,7 @@ func (a *Archiver) explainStall(v *cluster.View, reports []memberProgressReport,
 	case catchingUp == nil && behind <= maxLag:
 		return ""
 	case failing != nil && len(causes) == 1:
-		// Status.Fault has the error and its remedy.
+		// Failed uploads are the only cause. Add no advice, because Status.Fault already says what to do.
 	case catchingUp == nil && slow == nil:
 		causes = append(causes, "most owners of every key, in each data centre, must run and reach the bucket")
 	default:
@@ -248,16 +251,17 @@ func (a *Archiver) explainStall(v *cluster.View, reports []memberProgressReport,
 	return strings.Join(causes, "; ")
 }
 
-// latestRestorableMillis returns the latest time up to which a read quorum of owners has archived all its data.
+// latestRestorableMillis returns the latest time up to which a read quorum of owners is fully archived.
 //
-// Each member reports the owners whose data can be rebuilt from a base backup and later uploads. Members may have
-// checked different base backups, so their lists cannot be combined. Each list is evaluated separately, and the
-// latest result is returned.
+// Each report has a list of the owners whose data can be rebuilt from a base backup and later uploads. The lists
+// cannot be combined, because members may have checked different base backups. So a time is computed from each
+// list, and the latest one is returned.
 func latestRestorableMillis(
 	v *cluster.View, reports []memberProgressReport, archivedUntil func(*memberProgressReport) int64,
 ) (until int64) {
-	// A member that runs version 0.4.0 sends no stream ID, so no other member's report can confirm that its data is
-	// fully archived. Trust its own report instead. sinceOfOlder is the time from which all such reports are valid.
+	// Reports identify fully archived members by stream ID, which version 0.4.0 does not send. A member on that
+	// version is therefore trusted when it says that it is fully archived. sinceOfOlder is the latest Since time
+	// among those members.
 	var sinceOfOlder int64
 	for _, r := range reports {
 		if r.Stream == 0 {
@@ -288,7 +292,8 @@ func latestRestorableMillis(
 func timeArchivedByQuorum(v *cluster.View, reached []int64) (unixMillis int64) {
 	until := int64(math.MaxInt64)
 	var times []int64
-	// Partitions with the same old and new owners give the same result, so only one of them is examined.
+	// The result for a partition depends only on its current owners and its target owners, so examine each
+	// combination once.
 	seen := map[[2]uint64]bool{}
 	for p := range v.Ring.Partitions() {
 		placement := [2]uint64{hashMemberSet(v.Ring.Owners(p)), hashMemberSet(v.Target().Owners(p))}

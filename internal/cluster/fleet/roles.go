@@ -31,10 +31,11 @@ type rolePlanner struct {
 	waiting error
 }
 
-// PlanRoles returns the next epoch, which records the stopping members and makes members owners or standbys as the
-// policy requires. It returns nil if e needs no change. whyNotReplaced explains why an unavailable owner has not
-// been replaced. canSpare must report whether every write acknowledged by a quorum survives without the given
-// members.
+// PlanRoles decides which members should be owners and which standbys, according to the policy. It returns the next
+// epoch, or nil if e needs no change. The new epoch also records which members are shutting down.
+//
+// canSpare must report whether every write acknowledged by a quorum survives without the given members.
+// whyNotReplaced explains why an unavailable owner has not been replaced.
 func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) bool) (next *topology.Epoch, whyNotReplaced, err error) {
 	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: UnanimousPolicy(e, members), next: copyMemberStates(e)}
 	if !e.Roles {

@@ -21,14 +21,14 @@ const (
 	PageBytes = 1 << 20
 	// maxExaminedRecords limits the records examined for a page, including those that are filtered out.
 	maxExaminedRecords = 1 << 14
-	// shortPageValues is the number of live values after which a page ends if PageOptions.Short is set: 100 to
-	// return, plus one that shows whether more follow.
+	// shortPageValues limits the live values in a short page (see PageOptions.Short). It allows for 100 results,
+	// plus one to tell whether more follow.
 	shortPageValues = 101
-	// maxUntruncatedBytes limits the total stored size of a page's values, including any bytes left out of the
-	// reply. A keys-only scan has small replies, but its read repairs may still have to copy whole values.
+	// maxUntruncatedBytes limits the total size of a page's values as they are stored, even if the reply truncates
+	// or omits them. A keys-only scan has small replies, but its read repairs may still have to copy whole values.
 	maxUntruncatedBytes = 16 * PageBytes
-	// clockCheckBytes is how many bytes of records a scan reads between deadline checks. It is less than one disk
-	// block.
+	// clockCheckBytes makes a scan check its deadline after reading this many bytes of records, which is less than
+	// a disk block's worth.
 	clockCheckBytes = 2 << 10
 	// clockCheckRecords is the maximum number of records that a scan reads between deadline checks. Counting bytes
 	// is not enough: to return a small record, the engine may have had to read a large older version of its key.
@@ -67,9 +67,9 @@ func (o *Owner) serveScan(r cluster.Request) {
 // fails if the corruption is at the very start.
 //
 // The page omits tombstones and expired values older than the tombstone GC horizon, because the engine may purge
-// them at any time. The reply carries the lowest horizon in the range. The coordinator treats a key that is missing
-// from the page as matching another owner's tombstone below that horizon, but not as matching a live value
-// (rule: covered).
+// them at any time. The reply carries the lowest horizon in the range, so that the coordinator can interpret a
+// missing key. If another owner has a tombstone below that horizon, the two owners agree. If it has a live value,
+// they differ (rule: covered).
 func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, deadline time.Time) (replica.ScanReply, error) {
 	end := o.store.DetectMovesDuringScan(q.Lo, q.Hi)
 	place := o.store.Place()
@@ -147,7 +147,8 @@ func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, dea
 	return p, end()
 }
 
-// isPurgeable reports whether rec was deleted or expired before both the tombstone GC horizon and the current time.
+// isPurgeable reports whether rec was deleted or expired before the tombstone GC horizon. If the horizon is in the
+// future, the current time is used instead.
 func (o *Owner) isPurgeable(place *store.Place, rec *lsm.Record, now uint64) bool {
 	if rec.Kind == lsm.Value && rec.Deadline == 0 {
 		return false

@@ -27,9 +27,10 @@ type MemberHealth struct {
 	Incomplete           ring.Set
 }
 
-// OperatorAdvice returns an error that tells the operator what to do, or nil if nothing is needed. health has one
-// entry per member. archiveMayLag is true if the backup archive may be far behind the cluster's data. Unless
-// mayPoll is set, it leaves out the advice for which it would have to ask the members.
+// OperatorAdvice returns an error that tells the operator what to do, or nil if nothing is needed.
+//
+// health has one entry per member. archiveMayLag is true if the backup archive may be far behind the cluster's
+// data. Some advice requires querying the members, and is given only if mayPoll is set.
 func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag, mayPoll bool) error {
 	s := &pollResult{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
 		archives: m.cluster.HasArchive(), archiveMayLag: archiveMayLag}

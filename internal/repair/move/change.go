@@ -247,8 +247,8 @@ func (c *MembershipChange) epochWithTargetMembership(v *cluster.View, goals topo
 	return next, c.mover.checkReplicaShortfall(next, c.request.KeepReplicas)
 }
 
-// pendingRemovals returns the IDs of the members that this change has yet to remove. It ignores a new node that has
-// since joined under the same ID.
+// pendingRemovals returns the IDs of the members that this change has yet to remove. A new node that reuses the ID
+// of an already removed member is not included.
 func (c *MembershipChange) pendingRemovals(v *cluster.View) (ids []string) {
 	for _, uid := range c.removed {
 		if n := v.Node(v.Successor(uid)); n != nil {

@@ -23,8 +23,8 @@ const (
 	// windowBytes limits the combined size of the pages that are fetched concurrently. The more pages, the smaller
 	// each is.
 	windowBytes = 8 << 20
-	// maxReservedBytes limits the total size of the pages that are requested but not yet stored. A source closes
-	// the connection if they overflow its send queue.
+	// maxReservedBytes limits the total size of the pages that are requested but not yet stored. Too many pages
+	// would overflow the sending node's queue, and that node would close the connection.
 	maxReservedBytes = 12 << 20
 	// prefetchRecordBytes is the size up to which a single record is always prefetched, even if it exceeds the
 	// requested page size.
@@ -63,7 +63,8 @@ type pendingTokenRange struct {
 	result chan fetchResult
 	// reserved is the number of bytes of the prefetcher's memory limit that are set aside for this range.
 	reserved uint64
-	// step is the backoff level that determined the timeout for fetching the range.
+	// step is the slow-link backoff level at which the range was requested. It lets several timeouts at one level
+	// increase the backoff only once.
 	step pace.BackoffLevel
 	// discarded is set if the range's data must be ignored, because fetching an earlier range of the partition has
 	// failed.
@@ -107,7 +108,8 @@ func (f *pagePrefetcher) next() *streamedPage {
 	head := f.queue[0]
 	got := <-head.result
 	if !head.discarded && errs.IsAny(got.err, errs.Overloaded) {
-		// The source was busy, or a record was too large to prefetch. Retry without a limit on the record size.
+		// Overloaded means either that the sender was busy, or that a record exceeded the size limit for
+		// prefetching. One retry without that limit handles both cases.
 		got = f.fetchRange(f.requestFor(head))
 	}
 	f.queue = f.queue[1:]
@@ -272,9 +274,9 @@ func (d *tokenDensityEstimator) addPageSample(tokenSpan, bytes, requestedBytes u
 	d.fullPageBytes = min(recovery*d.fullPageBytes, pageBytes)
 }
 
-// estimatePageEnd returns the last token to request for a page of the given size that starts at lo. It divides [lo,
-// hi] into equal ranges that should each fit into a page. To limit extrapolation, no range spans more tokens than
-// were recently sampled.
+// estimatePageEnd returns the last token to request for a page of the given size that starts at lo. It divides the
+// tokens from lo to hi into equal ranges that should each fit into a page. The ranges are no wider than the sample
+// on which the density estimate is based.
 func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) (lastToken uint64) {
 	if d.tokens == 0 || bytes < minSplitPageBytes {
 		return hi
