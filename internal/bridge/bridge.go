@@ -28,8 +28,8 @@ type Node[Item, Level any] interface {
 	View() *View
 	// MaxValueBytes returns Options.MaxValueBytes.
 	MaxValueBytes() int
-	// Step is a read-modify-write like DB.Update, but always uses Paxos. fn may set the new value's expiry time
-	// through the step argument.
+	// Step performs a read-modify-write like DB.Update, but always uses Paxos. The *Step argument holds extra
+	// settings, in which fn may set the new value's expiry time.
 	Step(ctx context.Context, key string, step *Step, fn func(Item) ([]byte, error), level Level) error
 	// ReadBase reads a key's current item as the first half of a read-modify-write at the given consistency level.
 	// A missing value is not an error.
@@ -41,8 +41,8 @@ type Node[Item, Level any] interface {
 	// transport.Mux.Hold.
 	Hold()
 	Release()
-	// ShareCall returns a context for a store call that executes a batch of Redis commands. With that context, the
-	// node's metrics count each command in the batch, and do not count the store call itself.
+	// ShareCall returns a context for running several Redis commands in a single store call. The node's metrics
+	// then count the individual commands instead of that call.
 	ShareCall(ctx context.Context) SharedCall
 }
 

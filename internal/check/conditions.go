@@ -32,8 +32,9 @@ func ConditionalWriteViolations(history []Op) []Violation {
 	return violations
 }
 
-// describeConditionViolation returns why the IfAbsent or IfUnchanged condition of the write o cannot have held, or "" if it may
-// have. o must point to an element of writes.
+// describeConditionViolation looks for proof that the write o succeeded although its IfAbsent or IfUnchanged
+// condition was false. It returns a description of the proof, or "" if it finds none. o must point to an element of
+// writes.
 func (o *Op) describeConditionViolation(writes []Op) string {
 	for i := range writes {
 		p := &writes[i]
@@ -80,7 +81,7 @@ func (o *Op) mayBeDeletedOrExpiredBefore(writes []Op, nextWrite *Op) bool {
 	return false
 }
 
-// mayHaveWrittenRenewedValue reports whether o is a Put whose value may have been current when the call touch
+// mayHaveWrittenRenewedValue reports whether o is a Put whose value may have been current when the given Touch call
 // renewed the key's TTL.
 func (o *Op) mayHaveWrittenRenewedValue(writes []Op, touch *Op) bool {
 	return o.Kind == Put && !touch.ackedBefore(o) &&

@@ -31,8 +31,8 @@ func (c *Cluster) findDuplicateOfSender(r *transport.Request) (duplicateAddr str
 	holder := transport.Identity{}
 	switch {
 	case r.Op == replica.OpTopology && topology.OnlyLearns(r.Body) && (v.Predecessors(n.UID) != nil || v.Movable()):
-	// Let even a duplicate process request or deliver epochs that are already decided. Fetching them is its only
-	// way to learn that it has been replaced or removed.
+	// Accept messages that only fetch or deliver agreed epochs, even from a duplicate. A duplicate has no other way
+	// to learn that it has been replaced or removed.
 	case n.Local() && c.Ready():
 		holder = c.identity()
 	case !n.Local() && c.isAliveButDisconnected(n):
@@ -76,12 +76,13 @@ func (m *membership) refreshMemberHealth(now time.Time) {
 // name.
 type duplicateNodeError struct {
 	addr string
-	// since and last are the times of the first and the latest rejection in an unbroken series.
+	// since is when members began to reject this node as a duplicate, and last is when one most recently did so.
+	// After a pause in the rejections, both start over.
 	since, last time.Time
 }
 
-// recordRejectionAsDuplicate records that a member rejected this node as a duplicate of the process at addr. If that
-// leaves this node without a majority, it stops serving.
+// recordRejectionAsDuplicate records that a member rejected this node as a duplicate of the process at addr. This
+// node stops serving if the voters that still answer it are no longer a majority.
 func (m *membership) recordRejectionAsDuplicate(from *Node, addr string) {
 	r := &duplicateNodeError{addr, run.Now(), run.Now()}
 	if old := m.recentDuplicateNodeError(); old != nil {
@@ -113,8 +114,9 @@ func (r *duplicateNodeError) Error() string {
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 
-// stopServingIfDuplicate permanently takes this process out of service if it cannot become ready because it
-// duplicates a running node's ID. A duplicate that kept waiting would take over as soon as the original restarted.
+// stopServingIfDuplicate permanently takes this process out of service if it is not ready and another running
+// process has the same node ID. If the duplicate kept waiting, it would take the original's place in the cluster as
+// soon as the original restarted.
 //
 // It acts only after members have rejected this process for twice the failure detection timeout. If the original
 // were dead, they would have noticed by then.

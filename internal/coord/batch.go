@@ -61,8 +61,8 @@ type paxosBatch struct {
 	bytes     int         // total size of the written values
 	writers   int         // number of calls that have written
 	expire    bool        // an expired value must be deleted
-	// replace, if not nil, is the key's current record merged with the batch's causal writes. The batch proposes
-	// this merged record.
+	// replace is the record to propose if the batch has causal writes, and otherwise nil. It is the key's current
+	// record merged with those writes.
 	replace *vclock.Set
 
 	// uncancellable makes the batch go ahead even if one of its writers gives up, which normally cancels an unsent
@@ -156,14 +156,14 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 		return p.failure.ErrorWithCause(err)
 	}
 	// Start over if one of the key's siblings expired during the prepare (rule: sibling-expiry). Suppose that the
-	// owners reported siblings x and y, a put then replaced both, and then y expired. The calls would see x alone,
-	// a state that the key never had. Reads perform this check themselves.
+	// owners report siblings x and y, a put replaces both, and only then y's TTL ends. The calls would see x alone,
+	// although x was never the key's only value. Read-only batches are exempt, because reads have their own check.
 	if !b.readOnly && siblings.SiblingExpiresBetween(b.found.Set, asked, b.now) {
 		p.coord.releaseBallot(&b.ballot)
 		return nil
 	}
-	// Each write in the batch needs its own timestamp as its version, between the timestamps of the current record
-	// and of the Paxos ballot. Admit only as many calls as there are such timestamps.
+	// Limit the batch to the number of versions available. Each write needs its own timestamp as its version, and
+	// that timestamp must lie between the current record's timestamp and the Paxos ballot.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.MaxCallsInBatch(), 1))]
 	// A value's header lists the recent Paxos writes, which lets a retrying call tell whether its write took
 	// effect. Entries older than receiptsFrom can be dropped, because their calls have certainly timed out.
@@ -175,9 +175,11 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 	return nil
 }
 
-// appendBatchableCalls appends to calls the first queued call and the calls that can share a Paxos ballot with it. It
-// must run before the prepare, because a call that joined later could read a stale value (invariant I11).
-// TestSimLateCallAwaitsTheNextBallot shows how:
+// appendBatchableCalls selects the next batch and appends it to the given slice. The batch consists of the first
+// queued call and those that can share its Paxos ballot.
+//
+// The batch must be selected before the prepare, because a call that joined later could read a stale value
+// (invariant I11). TestSimLateCallAwaitsTheNextBallot shows how:
 //
 //  1. Owners A and B promise the ballot, and show the old value.
 //  2. While their answers are on their way, a put is acknowledged.
@@ -212,9 +214,9 @@ func (p *paxosPhaseRunner) appendBatchableCalls(calls []*strongCall) []*strongCa
 
 // nextCallLocked returns the next call that should choose its write, or nil if the batch should end.
 //
-// A full batch still admits a call that is retrying a write. Such a call needs its receipt in the stored value to
-// learn whether its earlier attempt took effect. A value keeps only one receipt per node, so that receipt is gone
-// once this batch has written.
+// A call that is retrying a write is admitted even to a full batch. It learns whether its earlier attempt took
+// effect from this node's receipt in the stored value. The next batch would be too late: a value has only one
+// receipt per node, and this batch's write replaces it.
 func (b *paxosBatch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]

@@ -13,15 +13,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// An ttlExpiryVotes counts the owners that agree that one value's TTL has ended. Once a majority agrees, a node
-// with a slower clock cannot return the value again. In the bit masks, bit i stands for targets[i].
+// ttlExpiryVotes tracks which owners agree that one value has expired. Once a majority agrees, a node with a slower
+// clock cannot return the value again. In the bit masks, bit i stands for targets[i].
 type ttlExpiryVotes struct {
 	index              int // the key's index in the keys passed to ConfirmTTLsExpired
 	targets            []cluster.Target
 	need               replica.Need
 	confirmed, refused uint64
-	// answered has a bit for each owner that has agreed to treat the value as expired from now on. That includes
-	// owners that hold a different record than the read found.
+	// answered has a bit for each owner that has processed the request, and so treats the value as expired from now
+	// on. The bit is set even if the owner's record differs from the one that was read.
 	answered uint64
 }
 
@@ -30,9 +30,9 @@ func (k *ttlExpiryVotes) recordAnswer(targetIndex int, status replica.Status) {
 	if answered {
 		k.answered |= 1 << targetIndex
 	}
-	// An owner whose copy differs normally counts as refusing, because the TTL may have been extended. An owner
-	// that is still receiving the partition is exempt. That is safe because an extension must also reach a majority
-	// of the old owners, which would report it.
+	// If the owner holds a different record, the TTL may have been extended, so its answer counts as a vote against
+	// expiry. But an owner that is still receiving the partition counts in favour, whatever it holds. That is safe
+	// because an extension must also reach a majority of the old owners, which would report it.
 	if status == replica.OK || (answered && k.targets[targetIndex].Incoming) {
 		k.confirmed |= 1 << targetIndex
 	} else {
@@ -40,7 +40,8 @@ func (k *ttlExpiryVotes) recordAnswer(targetIndex int, status replica.Status) {
 	}
 }
 
-// isPending reports whether a majority has yet to agree that the value has expired, and still can.
+// isPending reports whether the vote is still open: no majority has confirmed the expiry, but one is still
+// possible.
 func (k ttlExpiryVotes) isPending() bool {
 	return !k.need.Met(k.confirmed) && k.need.Possible(k.refused, len(k.targets))
 }

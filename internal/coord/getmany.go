@@ -13,8 +13,10 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// GetMany reads each keys[i] for which failed[i] is nil. It stores the result in got[i], which must be zero, or the
-// error in failed[i]. If the memory budget of ctx runs out (room.Claim.Short), the whole result is invalid.
+// GetMany reads several keys. It stores the result for keys[i] in got[i], which must start as zero, or the error in
+// failed[i]. It skips keys that already have an error.
+//
+// If the memory budget in ctx runs out, all results are invalid. Callers detect that with room.Claim.Short.
 func (c *Coordinator) GetMany(
 	ctx context.Context, keys []string, level Level, packing ResultAllocationMode, got []GetResult, failed []error,
 ) {
@@ -29,8 +31,8 @@ func (c *Coordinator) GetMany(
 	c.GetManyWithoutCountingReads(ctx, keys, level, packing, todo, got, failed)
 }
 
-// GetManyWithoutCountingReads is like GetMany, but reads only the keys at keyIndexes, and does not add them to the metrics'
-// count of reads.
+// GetManyWithoutCountingReads is like GetMany, but reads only the keys at keyIndexes, and leaves the Gets metric
+// unchanged. A call can thus reread keys without counting them twice.
 func (c *Coordinator) GetManyWithoutCountingReads(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []GetResult, failed []error) {
 	oneByOne := level == Strong || session.FromContext(ctx) != nil || len(keyIndexes) <= 1
 	if !oneByOne && !c.mustForwardReads() && !c.CanReadWithoutMajority(level) {
@@ -157,8 +159,9 @@ func (g *multiKeyRead) free() {
 	}
 }
 
-// addToNextOwnerBatch adds the key of g.reads[readIndex] to the request for the key's next unasked owner, unless
-// that request is full. A new request is preallocated for capacity keys.
+// addToNextOwnerBatch arranges to ask one more owner for a key, by adding the key to that owner's request in
+// batches. If the request is full, the owner is skipped. readIndex is the key's index in g.reads, and capacity is
+// the number of keys to preallocate in a new request.
 func (g *multiKeyRead) addToNextOwnerBatch(readIndex int, batches *ownerBatches, capacity int) {
 	k := &g.reads[readIndex]
 	if s, key := batches.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
@@ -206,8 +209,8 @@ func (c *Coordinator) getBatched(
 		s.omitsValues = useLocalValues && !s.to.Local() && s.to.CanOmitValues()
 	}
 	if neededMemory := g.collectAnswers(ctx, first, deadline); neededMemory > 0 {
-		// Wait for memory, and let the caller read the keys one by one. If the wait fails, those reads report the
-		// error.
+		// A reply did not fit the call's memory budget. Wait until the budget has room, and let the caller read the
+		// keys one by one. If the wait fails, those reads report the error.
 		_ = room.Of(ctx).Wait(ctx, deadline, neededMemory)
 		return keyIndexes
 	}
@@ -238,8 +241,8 @@ func (g *multiKeyRead) isPending() bool {
 }
 
 // isValueOmitted reports whether an owner left a key's value out of its batch reply, for lack of memory or time.
-// Such keys are normally read again one by one. A caller that cannot wait for memory retries with a smaller batch
-// instead.
+// Such keys are normally read again one by one. If the call has a memory budget that forbids waiting, the caller
+// retries with fewer keys instead.
 func isValueOmitted(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded }
 
 // collectAnswers sends the batches and counts the replies. After each hedge delay it asks one more owner for every

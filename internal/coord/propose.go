@@ -23,9 +23,9 @@ type strongCallIntent struct {
 	// write, if not nil, is the new value to propose. It replaces all values that the Paxos prepare found.
 	write *paxos.ProposedValue
 	// renew, if not nil, is the key's CRDT value with new dots (write IDs) for the items that this call added. It
-	// is needed when the call's own ballot failed, but a later ballot found the write and committed it. A replica
-	// may appear to have seen the old dots without having the items, so a merge would treat the items as removed.
-	// See strongMutation for an example.
+	// is needed when the call's own ballot failed, but a later ballot found the write and committed it. By then, a
+	// replica that never got the items may have a version vector that covers their old dots. Merging with that
+	// replica would remove the items. See strongMutation for an example.
 	renew *paxos.ProposedValue
 	// replace, if not nil, is proposed in place of the record that the prepare found. It is that record merged with
 	// a causal write that raced with Paxos. It gets no new version, so proposing it twice is safe.
@@ -35,8 +35,8 @@ type strongCallIntent struct {
 	// answer is an error for the caller, such as a failed condition. It is returned only after Paxos has confirmed
 	// the value on which it is based.
 	answer error
-	// postpone moves the call to the next batch, without writing anything in this one. Once this batch has
-	// committed, no write from the call's earlier attempts can still take effect.
+	// postpone moves the call to the next batch, without writing anything in this one. A call can use it to settle
+	// its earlier attempts: once this batch has committed, their writes can no longer take effect.
 	postpone bool
 }
 
@@ -49,15 +49,16 @@ type strongCall struct {
 	token    uint64 // the hash of the key
 
 	// decide chooses what the call writes, given the key's record and the current time. It runs again for each
-	// ballot until a write has taken effect. An error ends the call immediately, with an unknown outcome if a write was
-	// already sent. decide must not return errPossiblyPurged, which is reserved for restarting the call. It
-	// may keep the values in f, but not the pointer, because that memory is reused.
+	// ballot until a write has taken effect. It may keep the values in f, but not f itself, which is reused.
+	//
+	// If decide returns an error, the call ends immediately. The call's outcome is then unknown if it has already
+	// sent a write. The error must not be errPossiblyPurged, which is reserved for restarting the call.
 	decide func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error)
 	// onAlreadyApplied, if not nil, runs instead of decide when a retry finds that the call's earlier write took
 	// effect.
 	onAlreadyApplied func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error)
-	// runsFunction is set if the call runs the user's Update function, which may block. If it is not set, the
-	// callbacks decide and onAlreadyApplied must not block, and may run on another call's goroutine.
+	// runsFunction is set if the call runs the user's Update function, which may block. In all other calls, the
+	// decide and onAlreadyApplied callbacks must not block, and may run on another call's goroutine.
 	runsFunction bool
 	// blind means that the call's result does not depend on the key's old value. If a concurrent put overwrites the
 	// key, such a call can report success without knowing whether its own write was applied first.
@@ -78,8 +79,8 @@ type strongCall struct {
 	above uint64
 	// lease is how long the call may block other calls on the key.
 	lease time.Duration
-	// overrunTime is the duration of the last run of the Update function that exceeded its time limit, or 0. Such a
-	// run costs the call its place in the queue.
+	// overrunTime is 0 until the user's Update function exceeds its time limit, which costs the call its place in
+	// the queue. It then holds the duration of the latest such run.
 	overrunTime time.Duration
 	// closed is set if the node was closed while the user's Update function ran. Closing does not wait for that
 	// function.
@@ -92,13 +93,13 @@ type strongCall struct {
 	// its caller's buffers are in use. It is acquired before the queueShard's lock.
 	leaveMu sync.Mutex
 
-	// While the call waits in its queue, the goroutine that runs Paxos for the queue may change the remaining
-	// fields, holding leaveMu or the queueShard's lock. At all other times only the call's own goroutine uses
-	// them.
+	// The fields below normally belong to the call's own goroutine. While the call waits in its queue, the
+	// goroutine that runs Paxos for the queue may change them. That goroutine must hold leaveMu or the queueShard's
+	// lock.
 
 	failure   QuorumFailure
 	queue     *keyQueue   // nil while the call is not queued
-	batched   bool        // the call joined a batch on a busy key, so a timeout error blames Paxos, not queueing
+	batched   bool        // the call joined a batch on a busy key; a timeout is then reported as a Paxos failure
 	phaseErr  error       // the error of a prepare or accept that ran in the background for this call
 	decideErr error       // the error from computing this call's write on another goroutine
 	decidedIn *paxosBatch // the last batch in which the call chose what to write
@@ -145,7 +146,7 @@ func (c *Coordinator) newStrongCall(ctx context.Context, op, key string, level L
 	return call
 }
 
-// init prepares a zero strongCall, which may be part of a larger allocation.
+// init initializes a zero strongCall in place, so that it can be a field of another struct.
 func (c *strongCall) init(ctx context.Context, coord *Coordinator, op, key string, level Level, deadline time.Time) {
 	c.coord = coord
 	c.ctx = ctx
@@ -203,8 +204,9 @@ func (c *strongCall) enqueueAndRunPaxos() error {
 	}
 }
 
-// decideUnlessAlreadyApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
-// attempt of the call took effect, it records that write in c.out instead of repeating it (rule: receipts).
+// decideUnlessAlreadyApplied returns what the call wants to write in batch b. If the stored value shows that an
+// earlier attempt of the call took effect, the write is not repeated (rule: receipts). The earlier write becomes
+// the call's result.
 func (c *strongCall) decideUnlessAlreadyApplied(b *paxosBatch) (strongCallIntent, error) {
 	c.out = callOutcome{}
 	// Merging a causal write changes the record for the whole batch, which would invalidate the results of the

@@ -83,7 +83,7 @@ type multiKeyWrite struct {
 	start       time.Time
 	keys        []keyWriteState
 	answered    chan *ownerBatch
-	outstanding int // number of unanswered batches
+	outstanding int // number of requests to owners that are still unanswered
 	// targets and answers are allocated once for the whole batch. Each keyWriteState uses a subslice of them.
 	targets []cluster.Target
 	answers []OwnerReplyOutcome
@@ -105,7 +105,7 @@ func (b *multiKeyWrite) free() {
 }
 
 // putBatched sends last-writer-wins writes with one message per owner. It returns the indexes of the writes that
-// must continue individually, because they were superseded or met a newer epoch.
+// the caller must finish one by one, for example because they were superseded or the epoch has changed.
 func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndexes []int, failed []error) (retryIndividually []int) {
 	v, deadline, err := c.beginCall(ctx)
 	if len(writeIndexes) == 0 || err != nil || c.store.CheckAcceptsWrites() != replica.OK {

@@ -40,7 +40,8 @@ func causeOfWaitFor(n *cluster.Node) activity.WaitCause {
 }
 
 // haveOwnersStalledTogether reports whether all owners were late, which points to a shared cause rather than to any
-// one of them. It requires at least three owners, including this node, and successful answers from a majority.
+// one of them. The result is true only if there are at least three owners, this node is one of them, and a majority
+// answered successfully.
 func haveOwnersStalledTogether(targets []cluster.Target, answers []OwnerReplyOutcome, waited time.Duration) bool {
 	answered := 0
 	includesSelf := false

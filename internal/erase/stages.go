@@ -26,8 +26,9 @@ var stages = [...]struct {
 // recheckInterval is how often a stage checks the condition that it waits for.
 const recheckInterval = 500 * time.Millisecond
 
-// The stage "synchronizing replicas" first waits for in-flight requests to end. requestWaitShare is the fraction of
-// the stage that counts as done after that wait. In a healthy cluster, the wait takes most of the stage's time.
+// requestWaitShare is used to report the progress of the stage "synchronizing replicas". It is the fraction of the
+// stage that is assigned to waiting for in-flight requests. In a healthy cluster, that wait takes most of the
+// stage's time.
 const requestWaitShare = 0.8
 
 func (j *localErasureJob) sleepBeforeRecheck() error {

@@ -88,8 +88,8 @@ type promiseEntry struct {
 	// readPending is set from the moment a ballot is promised until the owner has read the record to send with that
 	// promise.
 	readPending bool
-	// storedBallot is the highest ballot whose proposed value is known to have become readable at this owner. It
-	// needs no lock.
+	// storedBallot is the highest ballot whose proposed value this owner has stored and made readable, as reported
+	// by MarkProposalStored. The field may be accessed without the shard's lock.
 	storedBallot atomic.Uint64
 
 	leasedUntil time.Time     // zero if the key is not leased
@@ -298,10 +298,9 @@ func readResultFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 // isRangePromiseObsolete reports whether ballots up to rangePromise can no longer overwrite the record r.
 // rangePromise is the ballot that was promised for a whole token range after a crash or partition move.
 //
-// Ordinary causal writes should not need a Paxos round, so the result is also true for a causal record that:
-//   - is newer than rangePromise,
-//   - has no Paxos write in its history, and
-//   - has no tombstone. An old ballot could bring a deleted value back as a sibling of its tombstone.
+// As an exception, the result is true for a causal record that is newer than rangePromise and has no Paxos write in
+// its history. This spares ordinary causal writes a Paxos round. The exception does not apply to a record with a
+// tombstone, because an old ballot could bring the deleted value back as a sibling.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, gcHorizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= gcHorizon {
 		return isPromiseObsolete(rangePromise, r, gcHorizon)
@@ -387,15 +386,15 @@ func (a *Acceptor) MayForgottenBallotOverwrite(token uint64, r *replica.Record, 
 	rangePromise := a.PromisedBallotForRange(token)
 	switch {
 	case rangePromise <= gcHorizon, r.Dot.Stamp <= gcHorizon, !defences.ReadBlankets:
-		// A ballot at or below the tombstone GC horizon has ended. A record at or below the horizon is on all
-		// owners, so every proposer has seen it. Either way the record is safe (rule: missed-record).
+		// No forgotten ballot can overwrite r (rule: missed-record). A ballot at or below the tombstone GC horizon
+		// can no longer write. A record at or below the horizon is on all owners, so every proposer has seen it.
 		return false
 	case HasValueProposedByPaxos(r):
 		return !isRangePromiseObsolete(rangePromise, r, gcHorizon)
 	case !r.Causal && RetryClassOfWrite(r.Dot) == LowLevel:
-		// r was written at a consistency level below a majority, so it needs no protection from a concurrent
-		// ballot. Protecting it would even do harm: the reader would rewrite r through Paxos, and could thereby
-		// overwrite a newer write that only a minority holds.
+		// r was written at a consistency level below a majority, so a concurrent ballot is allowed to overwrite it.
+		// Returning true would even do harm. The read would then rewrite r through Paxos, which could overwrite a
+		// newer write that only a minority holds.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.MaxLostPromise()), r, gcHorizon)
@@ -413,11 +412,12 @@ func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 	return a.size.Load() == 0 && a.maxRangePromise.Load() < stamp
 }
 
-// VoteOnWrite checks a client write against this owner's Paxos promises. It returns 0 if the owner may acknowledge
-// the write, and otherwise the higher ballot that the owner has promised. Keys with the same token are treated as
-// one key.
+// VoteOnWrite checks a client write against this owner's Paxos promises. If the owner has promised a ballot above
+// writeID, it returns that ballot. Otherwise it returns 0, and the owner may acknowledge the write. Keys with the
+// same token are treated as one key.
 //
-// A Paxos write at or above the promised ballot also ends the key's lease, so that the next proposer can proceed.
+// If the write is itself a Paxos proposal, under the promised ballot or a higher one, VoteOnWrite also ends the
+// key's lease. That lets the next proposer proceed.
 //
 // Call VoteOnWrite only after the write has become readable. Otherwise a prepare could arrive after the vote and still
 // miss the write.
@@ -507,9 +507,9 @@ func (a *Acceptor) AssessReadUncertainty(sweepCount, token uint64, key []byte, r
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allProposersHaveSeen(r, horizon)
-			// A proposer without a lease may have crashed halfway through its write. To rule that out, the current
-			// ballot must still have its lease, and the ballot before it must be finished. The earlier promise
-			// matters because it applies again if the current ballot is withdrawn.
+			// Check for a proposer that may have crashed halfway through its write. The current proposer counts as
+			// alive while its lease lasts. The previous proposer's promise must be obsolete, because that promise
+			// applies again if the current proposer withdraws.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)
 			d.LeaseExpired = !d.Contested && !held && defences.Lapsed
 		}
@@ -588,8 +588,8 @@ func (a *Acceptor) EndExpiredLeases(now time.Time) {
 	sortAndDeliverDecisions(decisions)
 }
 
-// EndLeasesEarly ends all expired leases, and the leases of tokens for which endsEarly returns true. The promises
-// remain.
+// EndLeasesEarly ends the lease on each key whose token satisfies endsEarly. It also cleans up all expired leases.
+// The promises remain.
 func (a *Acceptor) EndLeasesEarly(now time.Time, endsEarly func(token uint64) bool) {
 	var decisions []prepareDecision
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
@@ -624,8 +624,8 @@ func (a *Acceptor) Promises() (fulfilled, others []Promise) {
 	fulfilled = make([]Promise, 0, a.PromiseAndWaiterCount())
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
 		p := Promise{e.key, token, e.ballot}
-		// A promise with a lease always goes into the result others, because that list is sorted. Forgetting such a
-		// promise wakes its waiters, and waking them in random map order would make simulations irreproducible.
+		// Always put a promise that has a lease in the sorted list. Forgetting such a promise wakes its waiters,
+		// and waking them in random map order would make simulations irreproducible.
 		if e.ballot != 0 && e.ballot == e.storedBallot.Load() && e.leasedUntil.IsZero() {
 			fulfilled = append(fulfilled, p)
 		} else {
@@ -661,8 +661,8 @@ func (r PromiseRef) MarkProposalStored(ballot uint64) {
 	}
 }
 
-// PromisesSentToProposers returns the promises above aboveBallot for which a reply to the prepare may already have been
-// sent. It omits those whose reply is still waiting for the key to be read.
+// PromisesSentToProposers returns the promises that this owner may already have sent to proposers. Only ballots
+// greater than aboveBallot count. A promise is not sent until the owner has read the key's record.
 func (a *Acceptor) PromisesSentToProposers(aboveBallot uint64) (all []Promise) {
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
 		if e.prevBallot > aboveBallot || (e.ballot > aboveBallot && !e.readPending) {

@@ -30,9 +30,9 @@ func BallotAbove(stamp, ballotsToSkip uint64) uint64 {
 // ValueHeader, so the delete is stored and purged as a value that expired long ago.
 const deleteDeadline = 1
 
-// NewTombstoneWithPayload returns a delete marker that carries data, such as the CRDT state of a set that became empty.
-// Readers see a tombstone with the payload as its value. The payload lasts until the delete is purged, even if
-// Paxos proposes it again.
+// NewTombstoneWithPayload returns a tombstone that carries data, such as the CRDT state of a set that became empty.
+// Readers see the payload as the tombstone's value. The tombstone keeps its payload until it is purged, even if
+// Paxos re-proposes the tombstone.
 func NewTombstoneWithPayload(writeID vclock.Dot, payload []byte) vclock.Sibling {
 	return vclock.Sibling{Dot: writeID, Deadline: deleteDeadline, Value: payload}
 }
@@ -53,12 +53,12 @@ type ValueHeader struct {
 	// Receipts lists the Paxos writes newer than Since that led to this value, oldest first. Only each node's last
 	// write is kept.
 	Receipts []AppliedWriteReceipt
-	// Since is the point after which Receipts is complete. An older write may have taken effect without being
-	// listed. Since starts at the value that the first Paxos write replaced, or at the tombstone GC horizon if the
-	// key was absent. It advances when old entries are dropped.
+	// Since says how far back Receipts goes. A write older than Since may have taken effect without being listed.
+	// Initially Since is the ID of the write that the first Paxos write replaced, or the tombstone GC horizon if
+	// the key was absent. It advances when old receipts are dropped.
 	Since vclock.Dot
-	// SincePlain is set if Since is the ID of a last-writer-wins write, which means that this value was derived
-	// from that write.
+	// SincePlain is set if this value was derived from a plain (last-writer-wins) write, and the Since field holds
+	// that write's ID.
 	SincePlain bool
 	// Expiry is set if this is a delete that removed a value whose TTL had passed. Such a delete may be backdated
 	// to just after the value was written, so its Version does not tell when it happened.
@@ -68,8 +68,8 @@ type ValueHeader struct {
 // An AppliedWriteReceipt records, in a ValueHeader, that the write proposed by Node under Ballot took effect. A
 // proposer that missed the replies to its accept phase looks for its receipt before retrying.
 //
-// An entry with Node 0 belongs to no proposer. It is a placeholder that keeps the result of VersionOf unchanged
-// when values without a header are re-proposed.
+// A receipt with Node 0 is a placeholder, added when Paxos re-proposes values that have no header. VersionOf
+// computes the key's version from the last receipt, and the placeholder keeps that version unchanged.
 type AppliedWriteReceipt struct{ Node, Ballot uint64 }
 
 const (
@@ -155,7 +155,7 @@ func ToClientSibling(s vclock.Sibling) vclock.Sibling {
 	case n == 0:
 		return s
 	case s.Deadline == deleteDeadline && len(s.Value) > n:
-		// This delete carries a payload, which NewTombstoneWithPayload attached. Return it as the tombstone's value.
+		// The tombstone carries data, such as the CRDT state of an emptied set. See NewTombstoneWithPayload.
 		return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Tombstone: true, Value: s.Value[n:]}
 	case s.Deadline == deleteDeadline:
 		return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Tombstone: true}
@@ -189,8 +189,8 @@ func ToClientRecord(r replica.Record) replica.Record {
 	return replica.Record{Dot: s.Dot, Tombstone: s.Tombstone, Deadline: s.Deadline, Value: s.Value}
 }
 
-// VersionOf returns the version that callers see for set. It omits ballots after the last real write, so that
-// re-proposing a value does not change its version.
+// VersionOf returns the version that callers see for set. Re-proposing a value must not change its version, so the
+// result omits the ballots that have only re-proposed the current value.
 func VersionOf(set vclock.Set) vclock.Version {
 	if set.IsPlain() {
 		return vclock.Version{Past: vclock.History{Floor: ToClientSibling(set.Siblings[0]).Dot}}
@@ -205,8 +205,8 @@ func VersionOf(set vclock.Set) vclock.Version {
 		last = WriteIDForBallot(receipts[len(receipts)-1].Ballot)
 	}
 	if slices.Contains(set.V, last) {
-		// No ballot has re-proposed the value since the last real write, so there is no ballot to omit from the
-		// version.
+		// Paxos has not re-proposed the value since it was written, so the history can serve as the version
+		// unchanged.
 		return vclock.Version{Past: set.History}
 	}
 	past := vclock.History{Floor: set.Floor, V: slices.DeleteFunc(slices.Clone(set.V), vclock.Dot.Strong)}
@@ -250,7 +250,8 @@ func paxosSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 }
 
 // HasOnlyDeletesAndReproposals reports whether a Paxos proposal adds no new data: each sibling is either a delete
-// or an existing value that is proposed again. A new value is recognized by a receipt for the record's own ballot.
+// or an existing value that is proposed again. A value is new if its header lists a write made under this
+// proposal's ballot.
 func HasOnlyDeletesAndReproposals(set vclock.Set) bool {
 	own := func(r AppliedWriteReceipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(distinctVersions(set.Siblings), func(s vclock.Sibling) bool {
@@ -275,8 +276,8 @@ func isCopyOfSeenValue(s vclock.Sibling, seen vclock.Version) bool {
 // ApplyCausalWrite adds value to set, and removes the siblings that the writer has seen. Unlike vclock.Set.Replace,
 // it recognizes siblings that Paxos has re-proposed under new dots.
 //
-// It also returns the version for the writer's next write. That version excludes any re-proposed sibling that the
-// writer has not seen.
+// It also returns the version that the writer should pass as seen when it writes again. That version covers a
+// re-proposed sibling only if the writer has seen the sibling.
 func ApplyCausalWrite(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
 	next, version := WithoutCopiesOfSeenValues(set, seen).Replace(seen, value)
 	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isCopyOfSeenValue(s, version) }) {

@@ -17,7 +17,7 @@ import (
 // The integers are little-endian, and the lease is in nanoseconds.
 const OpPrepare, OpRelease replica.Op = 27, 28
 
-// MaxLease is the longest time for which an owner makes other ballots of a key wait for a promised ballot.
+// MaxLease is the longest time for which an owner reserves a key for one proposer, while other proposers wait.
 const MaxLease = time.Second
 
 const prepareBytes = 3 * 8

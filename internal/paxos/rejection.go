@@ -22,8 +22,8 @@ import (
 // again. The stored record may no longer show what happened, so each owner remembers for a while which writes were
 // visible to reads, or were read by a Paxos write.
 
-// A WriteVisibility says whether readers of an owner could have seen a write that the owner rejects. Seeing a Paxos
-// value computed from the write counts too.
+// A WriteVisibility says whether a rejected write may have been read at the owner that rejects it. Reading a value
+// that Paxos computed from the write counts as reading the write.
 //
 // A rejection is sent as a dot, whose timestamp carries the WriteVisibility in its low bits. The nonzero values
 // start at 101, because release 0.3.0 may send small, unrelated numbers in those bits.
@@ -39,20 +39,19 @@ const (
 	// VisibilityUnknown means that the owner cannot tell whether readers saw the rejected write, for example after
 	// a restart.
 	VisibilityUnknown WriteVisibility = 102
-	// SupersededUnseen means that nobody can have read the rejected Paxos proposal at this owner. A newer
-	// last-writer-wins quorum write arrived first, and the owner has promised no higher ballot.
+	// SupersededUnseen is used only for Paxos proposals. It means that the proposed value was never readable at
+	// this owner, because a newer last-writer-wins quorum write had arrived first. It also means that the owner has
+	// promised no higher ballot.
 	SupersededUnseen WriteVisibility = 103
 )
 
-// encodeRejection returns the dot that an owner sends to reject a write. The dot tells the coordinator two things:
-//   - A retry must exceed its timestamp, which is a Paxos ballot at or above stamp.
-//   - The timestamp's low bits hold status, which says whether readers could have seen the write.
+// encodeRejection returns the dot that an owner sends to reject a write. The dot's timestamp is a Paxos ballot at
+// or above stamp, with status in the low bits. A retry of the write needs a higher timestamp than that.
 func encodeRejection(stamp uint64, status WriteVisibility) (rejection vclock.Dot) {
 	return WriteIDForBallot(BallotAbove(stamp-1, 0) + uint64(status))
 }
 
-// DecodeWriteVisibility returns whether readers could have seen a rejected write, according to the owner's
-// rejection.
+// DecodeWriteVisibility extracts the WriteVisibility from the dot with which an owner rejected a write.
 func DecodeWriteVisibility(rejection vclock.Dot) WriteVisibility {
 	if status := WriteVisibility(rejection.Stamp % stampsPerBallot); rejection.Strong() && WasVisible <= status && status <= SupersededUnseen {
 		return status
@@ -61,12 +60,13 @@ func DecodeWriteVisibility(rejection vclock.Dot) WriteVisibility {
 }
 
 // A recentWriteSet remembers recent writes in fixed memory. Each write has two slots, as in a Bloom filter, and is
-// forgotten only when both are overwritten. A lookup detects when it may have forgotten a write.
+// forgotten only when both are overwritten. Looking up a write that may have been forgotten returns
+// VisibilityUnknown.
 type recentWriteSet [1 << recentWriteSlotBits]recentWriteSlot
 
-// A recentWriteSlot is one cell of a recentWriteSet, and is shared by many writes. hash identifies the write that
-// was added last, since timestamps are not unique. stamp is the highest timestamp added so far, so a write with a
-// higher timestamp was certainly never added.
+// A recentWriteSlot is one cell of a recentWriteSet, and is shared by many writes. stamp is the highest timestamp
+// added so far, so a write with a higher timestamp was certainly never added. Timestamps are not unique, so the
+// slot also keeps the hash of the most recently added write.
 type recentWriteSlot struct{ hash, stamp atomic.Uint64 }
 
 const recentWriteSlotBits = 13
@@ -148,8 +148,8 @@ func (a *Acceptor) PrefetchVoteCacheLine(token uint64, writeID vclock.Dot) {
 	}
 }
 
-// hasVoted reports whether the owner remembers voting for the given last-writer-wins write. Receiving it by repair
-// counts as a vote.
+// hasVoted reports whether the owner remembers acknowledging (voting for) the given last-writer-wins write.
+// Receiving the write by repair counts as a vote too.
 func (a *Acceptor) hasVoted(token uint64, writeID vclock.Dot) bool {
 	return a.votes.has(token, writeID) || a.repairedWrites.lookup(token, writeID) == WasVisible
 }
@@ -187,8 +187,8 @@ func (a *Acceptor) MarkParentWrite(token uint64, parent vclock.Dot) {
 // MarkWriteReceivedIndirectly records that this owner got a copy of the given write through repair, or inside the
 // record of another write. It must be called when the copy becomes readable.
 //
-// The original may still arrive from its coordinator. If it is a last-writer-wins write, the owner acknowledges it,
-// unless a higher ballot was already promised when the copy arrived.
+// The coordinator's own request for the write may arrive later. For a last-writer-wins write, the owner
+// acknowledges that request, unless it had promised a higher ballot before the copy arrived.
 func (a *Acceptor) MarkWriteReceivedIndirectly(token uint64, writeID vclock.Dot) {
 	if writeID.Strong() || a.VoteOnWrite(token, writeID, nil) == 0 {
 		a.repairedWrites.add(token, writeID)
@@ -201,13 +201,12 @@ func (a *Acceptor) MarkWriteReceivedIndirectly(token uint64, writeID vclock.Dot)
 }
 
 // VoteOrReject decides whether the owner acknowledges the given client write. Owners store a write before they vote
-// on it, so a rejection does not undo the write. newer identifies a newer local write to the key, or is zero.
+// on it, so a rejection does not undo the write. If the owner holds a later write to the key, the argument newer is
+// that write's ID. Otherwise it is zero.
 //
-// The result is one of:
-//   - Zero: the write is acknowledged.
-//   - newer: the write is rejected. A retry needs a higher timestamp than the result.
-//   - A Paxos ballot: the write is rejected likewise. Before a retry, the coordinator must also check whether a
-//     Paxos write has already read the rejected write.
+// A zero result acknowledges the write. Any other result rejects it, and a retry needs a higher timestamp than the
+// result. A rejection is either the later write's ID or a Paxos ballot. If it is a ballot, the coordinator must
+// check before a retry whether a Paxos write has already read the rejected write.
 func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now func() time.Time) (rejection vclock.Dot) {
 	var promisesBeforeVote map[promiseForAssertions]uint64
 	if invariants.Enabled {
@@ -224,8 +223,9 @@ func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now fun
 		if invariants.Enabled {
 			assertVoteBreaksNoPromise(writeID, promisesBeforeVote)
 		}
-		// Remember the vote, so that the owner can repeat it if the write is resent. Skip Paxos writes, because a
-		// vote for them is never repeated.
+		// Remember the vote, so that the owner can acknowledge the write again if it is resent. Paxos writes need
+		// no entry, because the owner rejects a conflicting Paxos write even if it has acknowledged that write
+		// before.
 		if !writeID.Strong() {
 			a.votes.add(token, writeID)
 		}
@@ -259,17 +259,18 @@ func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now fun
 // write. From these facts, chooseResponse decides whether to acknowledge or reject the write. The first matching
 // row gives the response:
 //
-//	situation                              response
-//	it is a Paxos write                    reject: SupersededUnseen or NeverVisible
-//	the owner voted for it earlier         vote again; if Paxos may have read it, reject: WasVisible
-//	it is the newest, or Paxos read it     reject: WasVisible
-//	the owner may have restarted since     reject: VisibilityUnknown
-//	there is no higher ballot              reject with the dot of the newer write
-//	otherwise                              reject: NeverVisible, or VisibilityUnknown if unsure
+//	the incoming write                         the owner
+//	is a Paxos write                           rejects with SupersededUnseen or NeverVisible
+//	was acknowledged before                    acknowledges again, or rejects with WasVisible if
+//	                                           a Paxos write may have read and replaced it
+//	is the key's newest, or was read by Paxos  rejects with WasVisible
+//	may have arrived before a restart          rejects with VisibilityUnknown
+//	conflicts with no higher ballot            rejects with the dot of the newer write
+//	is any other write                         rejects with NeverVisible, or VisibilityUnknown if unsure
 type writeConflict struct {
 	isPaxosWrite     bool // the incoming write is the accept phase of a Paxos ballot
 	superseded       bool // the owner holds a newer write
-	newerMayBeCausal bool // the newer write may be causal, and so keep the incoming write as a sibling
+	newerMayBeCausal bool // the owner holds a newer write that may be causal, so both may survive as siblings
 	hasHigherBallot  bool // the owner has promised or stored a ballot above the write
 	mayHaveForgotten bool // the owner may have seen the write and forgotten it, as after a restart
 	voted            bool // the owner remembers voting for the write
@@ -298,9 +299,9 @@ const (
 // B and C therefore answer WasVisible. TestObjectionDecision covers each case below.
 func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	if f.isPaxosWrite {
-		// Tell the proposer if nobody can have read its value at this owner. It needs to know that to retry without
-		// applying the change twice. It cannot find out from the stored record, because a newer put erases the list
-		// of applied ballots.
+		// If the proposed value was never readable at this owner, say so. The proposer needs this fact to retry
+		// without applying its change twice. The stored record cannot tell the proposer, because a newer put erases
+		// the list of applied ballots.
 		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == NeverVisible
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
@@ -310,15 +311,17 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	builtOn := f.superseded && f.voted && f.seenByPaxos != NeverVisible
 	switch {
 	case builtOn:
-		// The owner acknowledged this write before, but a Paxos write may have read and replaced the value since.
-		// The coordinator needs to know that, and only a rejection can carry the information.
+		// The owner has acknowledged this write before, and a Paxos write may have read and replaced it since. The
+		// coordinator must learn that the write may have taken effect. An acknowledgement has no field for that, so
+		// send a rejection.
 		return rejectWithBallot, WasVisible
 	case f.voted, f.seenThroughRepair == WasVisible:
 		// The write had no conflict when it first arrived, so the owner's vote still stands.
 		return repeatVote, NeverVisible
 	case !f.superseded:
-		// The owner rejects the write only because it has promised a higher ballot. The write is nevertheless
-		// stored as the key's newest record, and reads will return it if the ballot's proposer gives up.
+		// The owner has promised a higher ballot, so it must reject the write. But owners store a write before they
+		// vote on it, and this write is now the key's newest. Reads will return it if the higher ballot's proposer
+		// gives up.
 		return rejectWithBallot, WasVisible
 	case f.seenByPaxos == WasVisible:
 		// This owner already stores a Paxos value that was computed from the incoming write, so the write has taken
@@ -344,9 +347,9 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 // MayRejectWrite reports whether this owner may have rejected the given write, or may reject it when it arrives.
 // The result is false if the owner remembers voting for the write.
 //
-// If paxosConflictsOnly is set, only a conflict with a higher Paxos promise counts, including one that the owner may
-// have discarded. Otherwise the method assumes a conflict, so the caller must know that the owner holds a newer
-// write.
+// If paxosConflictsOnly is set, the result is true only if the owner may have promised a higher ballot, even one
+// that it has since discarded. Pass false only if the owner is known to hold a newer write, which this method does
+// not check.
 func (a *Acceptor) MayRejectWrite(token uint64, writeID vclock.Dot, paxosConflictsOnly bool) bool {
 	metBallot := a.VoteOnWrite(token, writeID, nil) != 0 || a.ranges[tokenRangeIndex(token)].maxForgotten.Load() > writeID.Stamp
 	return (metBallot || !paxosConflictsOnly) && !a.hasVoted(token, writeID)

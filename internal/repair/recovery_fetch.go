@@ -19,8 +19,8 @@ type recoveryAttempt struct {
 	// have not.
 	damaged, intact []uint64
 	partitions      ring.Set
-	// horizonKept is set if the tombstone GC horizons survived the data loss, so that only newer records are
-	// compared.
+	// horizonKept is set if the tombstone GC horizons survived the data loss. Recovery then compares only the
+	// records above those horizons.
 	horizonKept bool
 
 	sourcesDone int

@@ -68,7 +68,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 		err = renameDurably(fsys, work, next)
 	}
 	if err != nil {
-		_ = RemoveAll(fsys, work) // If this fails, the next backup removes it.
+		_ = RemoveAll(fsys, work) // If this fails, the next backup removes the directory.
 		return IncrementalBackupResult{}, toPublicBackupError(ctx, err)
 	}
 	inc.Dir = next
@@ -167,8 +167,9 @@ func checkBackupSeriesDir(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// filterOwnBackups returns the backups that are known to belong to the node described by own. It fails if a backup
-// belongs to another node, because pruning would then delete that node's backups.
+// filterOwnBackups returns the backups whose metadata names this node and cluster. It skips backups with unreadable
+// metadata, and adds a warning to inc for each. A backup of another node is an error, because pruning a shared
+// directory would delete that node's backups.
 func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, inc *IncrementalBackupResult) (earlier []series.Backup, err error) {
 	for _, b := range found {
 		n, err := loadMetadata(fsys, b.Dir)
@@ -182,8 +183,8 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, in
 				"each needs a directory of its own, so name another",
 				b.Dir, n.Node, n.Cluster, n.ClusterID, own.Node, own.Cluster, own.ClusterID)
 		default:
-			// Refresh b from the metadata that was just read. These fields are zero if series.List failed to read
-			// the file earlier.
+			// series.List leaves Ready and Lacking zero if it fails to read the backup's metadata. Set them from
+			// the metadata that was just read.
 			b.Ready = n.Ready
 			b.Lacking = n.Lacking
 			earlier = append(earlier, b)
@@ -218,8 +219,8 @@ func (s *Store) writeNextBackup(ctx context.Context, workDir string, earlier []s
 	return err
 }
 
-// renameForDeletion gives dir, if it exists, a hidden name for deleteDiscardedBackups to remove. A directory that cannot
-// be deleted then does not block later backups.
+// renameForDeletion gives dir, if it exists, a hidden name. deleteDiscardedBackups removes it later. Even if that
+// removal fails, the renamed directory does not block later backups.
 func renameForDeletion(fsys vfs.FS, dir string) error {
 	if _, err := fsys.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil

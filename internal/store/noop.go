@@ -40,16 +40,16 @@ func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord)
 	s.siblingCleanups.TryGo(func() {
 		if !inMemory {
 			// Read the local record through the same queue as client reads, so that a burst of proposals cannot
-			// saturate the disk and delay the WAL. If the read fails, no sibling is dropped.
+			// saturate the disk and delay the WAL. If the read fails, the cleanup below does nothing.
 			own, _ = s.ReadWithDeadline(incoming.Key, run.Now().Add(s.life.MaxRequest))
 		}
 		s.dropResurrectedSiblings(epoch, incoming, own)
 	})
 }
 
-// dropResurrectedSiblings removes values that a local write had overwritten, but that Paxos has brought back by
-// proposing them again in incoming. It writes nothing if there are none, or if the tombstone GC horizon has changed
-// since the local record was read.
+// dropResurrectedSiblings removes values that a local write had overwritten, but that the incoming Paxos proposal
+// has brought back. It writes nothing if there are none, or if the tombstone GC horizon has changed since the local
+// record was read.
 func (s *Store) dropResurrectedSiblings(epoch uint64, incoming replica.KeyRecord, own LocalRecord) {
 	merged, dropped := paxos.MergeDroppingReplacedValues(incoming.Record, own.Record)
 	if !dropped {

@@ -26,8 +26,8 @@ const (
 	// maxWaitingBytes limits the total size of the changed keys that an owner queues for one watching node. Beyond
 	// that it drops the node's long poll.
 	maxWaitingBytes = 16 << 20
-	// maxMessageBytes limits the total size of the keys in one long-poll request or reply. The last key may exceed
-	// it.
+	// maxMessageBytes is a soft limit on the total size of the keys in one long-poll request or reply. Keys are
+	// added until the total reaches or passes the limit.
 	maxMessageBytes = 512 << 10
 )
 
@@ -48,7 +48,8 @@ type changeReporter struct {
 	}
 }
 
-// An watchingNodeLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
+// A watchingNodeLink is the state that an owner keeps for one watching node, across that node's successive long
+// polls. Each watchingNodeLink has a goroutine that sends the replies.
 type watchingNodeLink struct {
 	id            wire.LinkID
 	generation    store.EpochAndLossCount
@@ -61,7 +62,7 @@ type watchingNodeLink struct {
 		lastRequestAt time.Time
 		pending       *pendingLongPoll
 		waiting       []wire.KeyChangeReport
-		indexOf       map[changeReportKey]int // position of each report in the slice waiting
+		indexOf       map[changeReportKey]int // index of each report among the waiting reports
 		bytes         int                     // total size of the keys in the waiting reports
 		skipped       bool
 		// sent holds the reports in the reply to request number sentFor. They are resent if that reply is lost.
@@ -307,7 +308,7 @@ func (o *changeReporter) dropLink(l *watchingNodeLink) {
 	}
 }
 
-// A subscription routes the changes that match a filter to one watch cache on a watching node.
+// A subscription is a watching node's request to be told of changes to the keys that match a filter.
 type subscription struct {
 	wire.KeyFilter
 	link    *watchingNodeLink

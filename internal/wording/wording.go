@@ -83,7 +83,7 @@ func Errorf(format string, a ...any) error {
 }
 
 type perAudienceError struct {
-	// wrapper wraps the format's %w arguments. Only Unwrap uses it.
+	// wrapper is the result of fmt.Errorf. It is kept only so that Unwrap can return the errors passed for %w.
 	wrapper error
 	texts   [2]string
 }

@@ -32,7 +32,8 @@ type encryptionKey struct {
 	secret []byte
 }
 
-// NewKeys checks and copies the secrets.
+// NewKeys returns an encryption key for each secret, or an error if a secret is too short. It copies the secrets.
+// With no secrets, it returns the Keys of an unencrypted archive.
 func NewKeys(secrets [][]byte) (keys Keys, err error) {
 	for _, s := range secrets {
 		if len(s) < minKeyBytes {

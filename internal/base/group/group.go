@@ -4,8 +4,10 @@
 //
 //	0xff | range (4 bytes) | length of group (uvarint) | group | name | padding | suffix (8 bytes)
 //
-// The range is the upper half of the hash of the group's name, big-endian. The suffix is chosen so that the upper
-// half of the whole key's hash equals the range. The lower half is the same as with a suffix of zeros.
+// The group field identifies the group, and the name field identifies the key within it. The range field holds the
+// 32 bits that the tokens share: the upper half of the hash of the group field, big-endian. The suffix is chosen so
+// that the whole key's hash starts with those bits. The lower half of that hash is the same as with a suffix of
+// zeros.
 //
 // The suffix can be computed because xxHash64 mixes in the last 8 bytes with a reversible step, if the key's length
 // is a multiple of 8 but not of 32. The padding is the shortest that gives such a length. It is 1 to 16 bytes, each
@@ -109,8 +111,8 @@ func Quote(key string) string {
 	return strconv.Quote(key)
 }
 
-// tokenRangeStart returns the lowest token (key hash) that a key of the group can have. It never falls into the range at
-// the top of the hash space, which ring.Token reserves for system keys.
+// tokenRangeStart returns the lowest token (key hash) that a key of the group can have. The result is always below
+// the tokens that ring.Token reserves for system keys.
 func tokenRangeStart(group string) uint64 { return ring.Token(group) &^ math.MaxUint32 }
 
 func appendPrefix(b []byte, group string) []byte {

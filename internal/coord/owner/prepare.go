@@ -91,8 +91,8 @@ type pendingPrepare struct {
 	owner    *Owner
 	epoch    uint64 // the proposer's epoch
 	deadline time.Time
-	// local receives the result if this node is the proposer. If local is nil, the result is sent as the reply to
-	// request.
+	// local is the callback for the result if the proposer is on this node. For a remote proposer it is nil, and
+	// the request field holds the message to reply to.
 	local   PrepareCallback
 	request cluster.Request
 }
@@ -260,8 +260,9 @@ func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, m
 }
 
 // checkMayAckLateProposal checks a Paxos proposal that arrived so late that tombstone GC may have passed its
-// timestamp. It returns nil if this node may acknowledge the proposal. It returns errs.Superseded if the node holds
-// a different record, or if another ballot may still undo the proposal.
+// timestamp. It returns nil if this node may acknowledge the proposal. That requires that the proposal is the key's
+// current record here, and that no other ballot can undo it. If either condition fails, the error is
+// errs.Superseded.
 func (o *Owner) checkMayAckLateProposal(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {

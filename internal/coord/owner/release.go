@@ -9,15 +9,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// withdrawnPaxosPrepares remembers the Paxos prepare requests that proposers have most recently released (withdrawn). It
-// is needed because a release can overtake its prepare:
+// withdrawnPaxosPrepares is a fixed-size hash table of the Paxos prepares that proposers have recently withdrawn.
+// It is needed because a withdrawal can overtake its prepare:
 //
-//  1. Owner B delays a prepare from proposer A until B learns A's epoch or has synced its upper bound on ballots.
-//  2. Another owner refuses the prepare, and A releases it. B finds nothing to release.
-//  3. B promises the ballot. The ballot holds the key's lease although no proposal will follow, and delays later ballots.
+//  1. Owner B delays a prepare from proposer A, while B learns A's epoch or waits for a disk sync.
+//  2. Another owner refuses the prepare, so A withdraws it. B has no promise to withdraw yet.
+//  3. B promises the ballot. No proposal will follow, but the ballot's lease on the key delays later ballots.
 //
-// TestSimReleaseBeforePrepare reproduces this. Forgetting a release only delays later ballots, so a newer release
-// may safely overwrite a slot.
+// TestSimReleaseBeforePrepare reproduces this. Forgetting a withdrawal only causes such a delay, so a new entry may
+// safely overwrite an old one.
 type withdrawnPaxosPrepares [256]atomic.Uint64
 
 func (r *withdrawnPaxosPrepares) slot(p *paxos.Prepare) *atomic.Uint64 {

@@ -93,8 +93,8 @@ func (m *Mover) AwaitOptionsAgreed(ctx context.Context) {
 	}
 }
 
-// applyOptions makes the cluster accept any startup options that differ from last. It then stores the options, for
-// comparison at the next start.
+// applyOptions makes the cluster accept the startup options that have changed. Its argument holds the previous
+// options. It then stores the current options, for comparison at the next start.
 func (m *Mover) applyOptions(last Options) {
 	for m.cluster.View() == nil {
 		if !m.awaitNextEpoch(nil, run.Forever) {
@@ -115,8 +115,8 @@ func (m *Mover) applyOptions(last Options) {
 
 const notInEffect = "the new {Zone, Weight or Proxy|--zone, --weight or --proxy} is not in effect yet"
 
-// SetupProblems returns the reason why a zone, weight or data centre that changed at this node's restart is not in
-// effect yet, or nil.
+// SetupProblems returns a warning if this node was restarted with a new zone, weight or data centre, and has so far
+// failed to apply the change. The warning gives the reason.
 func (m *Mover) SetupProblems() []condition.Condition {
 	if fault := m.optionsErr.Load(); fault != nil {
 		c := condition.NewWarning("options", "changed options are pending", "the changed options are in effect", *fault)

@@ -179,8 +179,8 @@ func StoreHint(db *kvstore.DB, r replica.KeyRecord, owner uint64) {
 	(*nestedFieldPointer[*hints.Hints](db, "hints")).StoreHintLocally(r, []uint64{owner})
 }
 
-// StoreSloppyHint asks the node to store a sloppy-quorum hint for member, with a timestamp clockOffset from now. It
-// returns the node's response.
+// StoreSloppyHint asks the node to store a sloppy-quorum hint for member, and returns the node's response. The
+// hint's timestamp is the current time plus clockOffset.
 func StoreSloppyHint(db *kvstore.DB, key string, member uint64, clockOffset time.Duration) replica.Status {
 	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.TimestampAtNowPlus(clockOffset), Actor: 1}, Value: []byte("v")}
 	kept := make(chan replica.Status, 1)
@@ -190,8 +190,8 @@ func StoreSloppyHint(db *kvstore.DB, key string, member uint64, clockOffset time
 	return <-kept
 }
 
-// NewManualTombstoneGCRound prepares a round of tombstone GC for one set of the node's partitions that have the same
-// owners. It returns a function that runs one step of the round at one owner.
+// NewManualTombstoneGCRound sets up a round of tombstone GC, and returns a function that runs one step of the round
+// at one owner. Partitions are grouped by their owners, and the round covers only the node's first group.
 func NewManualTombstoneGCRound(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
 	v := Cluster(db).View()
 	life := lifecycleOf(db)
