@@ -30,7 +30,8 @@ const hedgePrepareAfter = 10 * time.Millisecond
 // the ballot and leave its outcome unknown.
 const leaseRoundTrips = 3
 
-// A ballot is one Paxos attempt, a prepare and an accept, at the owners of one epoch.
+// A ballot holds the state of one Paxos attempt. Its prepare and accept phases use the same membership epoch, and
+// therefore the same owners.
 type ballot struct {
 	paxos.Prepare
 	// asksAll sends the Paxos prepare to all owners instead of only a majority. It is set for a contended key,
@@ -93,8 +94,8 @@ func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *QuorumF
 	case out.allDamaged:
 		err = errs.DataLoss
 	case err == nil && out.promised == 0 && c.store.Ballots.MustWaitForClock(b.Token, b.Ballot):
-		// Leave err nil, so that the caller retries. An owner forgets its Paxos promises in a crash, so it then
-		// refuses all ballots up to a timestamp slightly in the future. A retry can succeed once the clock has
+		// Leave err nil, so that the caller retries. This node has lost its Paxos promises in a crash. To be safe,
+		// it refuses all ballots up to a timestamp slightly in the future. A retry can succeed once the clock has
 		// passed that timestamp.
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
 		err = c.awaitRetryAfterPaxosFailure(ctx, b, f, deadline, out.epoch, out.Verdict)
@@ -102,9 +103,9 @@ func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *QuorumF
 	return paxos.PrepareResult{}, c.failOrRequestRetry(ctx, f, deadline, err)
 }
 
-// mergeMinorityWrites reads all live owners and merges their records into the result of a Paxos prepare. A prepare
-// hears only a majority, so it can miss a newer write that a minority holds. Proposing the older record again would
-// overwrite that write (rule: low-seal).
+// mergeMinorityWrites reads the key from all live owners, and merges their records into the record that a Paxos
+// prepare found. A prepare hears from only a majority, so it can miss a newer write on the remaining owners.
+// Proposing the prepare's record unchanged would overwrite that write (rule: low-seal).
 //
 // For example, if the record has timestamp 10 and the ballot is 20, a missed write at 15 would be overwritten. The
 // read is skipped if the record and the ballot are very close in time, because a write is unlikely to fall between
@@ -134,8 +135,8 @@ func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *QuorumF
 		b.view, err = c.ViewForRead(ctx, Quorum, deadline)
 	}
 	if err == nil && c.cluster.IsConfinedToOwnDataCentre() {
-		// Since it started, this node has reached a majority only within its own data centre. It may serve the local
-		// consistency levels, but may not run Paxos (rule: confined).
+		// This node has reached a majority of its own data centre, but not yet a majority of the cluster. It may
+		// serve the local consistency levels, but may not run Paxos (rule: confined).
 		err = errs.Unavailable
 	}
 	if err == nil {

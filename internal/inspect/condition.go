@@ -62,7 +62,8 @@ const (
 	quorumLost
 )
 
-// countsForQuorum reports whether the member counts towards the quorums of the partition.
+// countsForQuorum reports whether the member has replied, accepts writes, and does not report the partition as
+// incomplete.
 func (c *MemberStatus) countsForQuorum(partition int) bool {
 	return c.reply != nil && !c.reply.Refuses && !ring.Set(c.reply.Incomplete).Has(partition)
 }
@@ -116,7 +117,8 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(grantsChecksumRequest), own, deadline)(ctx) {
 		all[i].busy = a.Epoch > 0 && a.Err == errs.Overloaded
 		all[i].Replacement = v.Nodes[i].IsAnswerFromReplacement(a)
-		// A member that runs an older version counts as up, although it cannot report missing data.
+		// A member whose version is too old to support status requests counts as up, and is assumed to have all its
+		// data.
 		if p, err := cluster.DecodeAnswer(a, decodeStatusReply); err == nil || err == errs.Older {
 			all[i].reply = &p.ConditionReply
 			all[i].HasDifferentGrants = p.grants != in.grants()
@@ -218,8 +220,9 @@ func markVotersUnsafeToStop(v *cluster.View, all []MemberStatus) {
 	}
 }
 
-// assessQuorumRisk returns how close the partition is to losing its quorum, and clears SafeToStop for the owners that
-// the partition depends on. During a move, ownerSet holds either the old or the new owners.
+// assessQuorumRisk returns how close the partition is to losing its quorum. It clears SafeToStop for each owner
+// whose shutdown would leave too few usable replicas. During a move, ownerSet holds either the old or the new
+// owners.
 func assessQuorumRisk(v *cluster.View, ownerSet []int32, partition int, all []MemberStatus) (risk quorumRisk) {
 	for n, owners := range v.QuorumGroups(ownerSet) {
 		serving := 0
@@ -341,13 +344,12 @@ func (in *Inspector) DoHalfOfPeersRefuseWrites(v *cluster.View, answers []cluste
 //   - The result is "" if every responding member has missed writes too, as happens under overload or packet loss.
 //   - Members in other data centres are ignored, because during a WAN outage they hold writes for every local node.
 func (in *Inspector) FindPeerWithUndeliveredWrites(v *cluster.View, answers []cluster.Answer) (memberID string) {
-	// holders has an entry for each member that has missed writes, keyed by UID. The value names a member that has
-	// yet to deliver such writes.
+	// If member A holds undelivered writes for member B, holders maps B's UID to A's ID.
 	holders := map[uint64]string{}
 	for target, kept := range in.hints.Backlogs() {
 		if kept.Hints > 0 || kept.Partitions > 0 {
-			// This node has undelivered writes for the member target. Only the entry's presence matters, because
-			// the function never returns this node's own ID.
+			// Record that the target has missed writes. The holder is this node, whose ID is never returned and can
+			// be left empty.
 			holders[v.Successor(target)] = ""
 		}
 	}

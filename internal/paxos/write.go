@@ -43,8 +43,8 @@ const (
 	Tracing
 )
 
-// MaxBallotRetries limits the retries of a last-writer-wins write that ballots keep superseding. After that the
-// write takes a ballot of its own, so that it cannot starve.
+// MaxBallotRetries limits how often a last-writer-wins write is retried after losing to a Paxos ballot. After that
+// the write goes through Paxos itself, so that it cannot starve.
 const MaxBallotRetries = 2
 
 // maxBallotRetryTime limits how long a last-writer-wins write keeps retrying while Paxos ballots supersede it.
@@ -56,24 +56,29 @@ const maxBallotRetryTime = 400 * time.Millisecond
 type WriteAttemptSummary struct {
 	State WriteState
 
-	// Verdict summarizes the owners' replies. It and the following fields are set after an attempt that sent the
-	// write.
+	// Verdict summarizes the owners' replies to the write. The fields from Verdict to OwnersChanged are set in the
+	// states Sending and Tracing.
 	Verdict   replica.Verdict
 	Preempted bool // an owner has promised or stored a higher ballot
 	// BallotAbove is set if the coordinator's own node has promised a Paxos ballot above the write's timestamp,
 	// even if it did so after acknowledging the write.
-	BallotAbove       bool
-	OrderedByMajority bool // a majority acknowledged the write, and it may keep its timestamp despite a newer write
-	MayHaveBeenRead   bool // a quorum read may have returned the write before it was superseded
-	OwnersChanged     bool // an owner knows a newer epoch, or has reconnected
+	BallotAbove bool
+	// OrderedByMajority is set if an owner holds a newer write, both writes need a majority, and a majority has
+	// acknowledged this one. The two writes are then concurrent, so this one needs no higher timestamp.
+	OrderedByMajority bool
+	// MayHaveBeenRead is set if a quorum read may have returned the write before it was superseded.
+	MayHaveBeenRead bool
+	// OwnersChanged is set if the coordinator's view of the owners is out of date, because an owner knows a newer
+	// epoch or has reconnected.
+	OwnersChanged bool
 
 	// InHistory is set if the coordinator has read the key, and the key's version history includes this write.
 	// Outcome is valid only in that case.
 	InHistory bool
 	Outcome   WriteOutcome
 
-	// Visibility says whether readers could ever see the write, according to a majority of the owners. Attempts
-	// with an earlier timestamp do not count.
+	// Visibility says whether the write has been visible to readers at any time, according to a majority of the
+	// owners. If the write was retried with a new timestamp, Visibility refers only to the latest timestamp.
 	Visibility    WriteVisibility
 	MetBallot     bool // an earlier attempt with the same timestamp conflicted with a Paxos ballot
 	BallotRetries int
@@ -90,17 +95,18 @@ const (
 	WriteResend WriteStep = iota
 	// WriteFollowEpoch resends the write with the same dot after a membership change, to the key's current owners.
 	WriteFollowEpoch
-	// WriteRestamp retries with a timestamp above the newer write that owners hold.
+	// WriteRestamp retries with a higher timestamp, after an owner has reported that it holds a newer write.
 	WriteRestamp
 	// WriteRetryAboveBallot retries with a higher timestamp, after a Paxos write has superseded this write without
 	// reading it.
 	WriteRetryAboveBallot
 	// WriteInquire reads the key to learn whether the write took effect.
 	WriteInquire
-	// WriteTrace resends the write, so that each owner reports whether readers could ever see the written value.
+	// WriteTrace asks each owner whether the write has been visible to readers at any time. The coordinator resends
+	// the write, and the owners' replies contain the answer.
 	WriteTrace
 
-	// WriteAcknowledge reports success. This step and all following steps end the call.
+	// WriteAcknowledge reports success. It ends the call, as do all the steps declared below it.
 	WriteAcknowledge
 	// WriteReplicate finishes a write that has already taken effect. It copies the key's current record to as many
 	// owners as the consistency level requires.
@@ -130,9 +136,9 @@ func (f WriteAttemptSummary) NextStep() WriteStep {
 	case f.Preempted, f.BallotAbove:
 		return WriteInquire
 	case f.OrderedByMajority:
-		// A majority acknowledged this write, so its timestamp exceeds that of every write that completed before
-		// the call. The newer write that an owner reported must therefore be concurrent. Either order is valid, so
-		// resend with the same timestamp.
+		// The consistency level is not met yet, and an owner holds a newer write. However, a majority acknowledged
+		// this write, so its timestamp exceeds that of every write that completed before the call. The two writes
+		// must therefore be concurrent. Either order is valid, so resend with the same timestamp.
 		return WriteResend
 	case f.MayHaveBeenRead:
 		return WriteInquire
@@ -156,8 +162,8 @@ func (f WriteAttemptSummary) nextStepAfterQuorumRead() WriteStep {
 		return WriteReplicate
 	case f.Outcome == Overwritten:
 		// The write was overwritten, so ask the owners whether its value was ever visible. If it was, a retry would
-		// apply the write twice. Their earlier answers may be out of date, because a Paxos write that used the
-		// value may have arrived since.
+		// apply the write twice. Ask even if they have said no before, because a Paxos write that used the value
+		// may have reached them since.
 		return WriteTrace
 	case f.Outcome == Unknown:
 		return WriteGiveUp

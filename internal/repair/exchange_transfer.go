@@ -43,8 +43,10 @@ func (x *outgoingExchange) transferRecords(tokens []uint64) (done int, err error
 }
 
 // transferBatch exchanges missing records with the peer, for as many of the tokens (key hashes) as fit into one
-// request. It returns the number of tokens done. It pauses for throttling only after it has both received and sent
-// records. A long pause in between could let the peer's session expire with the batch half done.
+// request. It returns the number of tokens done.
+//
+// Any pause for throttling comes at the end. A long pause between receiving and sending could let the peer's
+// session expire with the batch half done.
 func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (done int, err error) {
 	msg, offered, err := x.encodeLocalVersions(tokens[:min(len(tokens), x.maxTokensPerRequest())])
 	if err != nil {
@@ -64,8 +66,8 @@ func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (d
 		var left [][]byte
 		left, err = x.sendRecords(m.Wanted, tokens[0], deadline)
 		if x.forRepairRequests || x.purpose == beforeGC {
-			// Only this node needs to catch up, so it is no failure if the peer has no disk space for this node's
-			// records.
+			// The purpose of this exchange is only to bring this node up to date, so ignore a full disk on the
+			// peer.
 			err = ignoreNoSpace(err)
 		}
 		if len(left) > 0 {
@@ -190,8 +192,9 @@ func (x *outgoingExchange) sendRecords(keys [][]byte, firstToken uint64, deadlin
 	return keys, nil
 }
 
-// readBatch reads the records of as many keys as one batch and the peer's credit allow, and returns the remaining
-// keys. A single record may exceed the credit, because it could otherwise never be sent.
+// readBatch reads the next batch of records to send, and returns the keys that remain. The batch's size is limited
+// by x.credit, the number of bytes that the peer is ready to receive. A single record may exceed that limit,
+// because it could otherwise never be sent.
 func (x *outgoingExchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [][]byte, err error) {
 	size := 0
 	until := x.workDeadline()
@@ -217,8 +220,8 @@ func (x *outgoingExchange) readBatch(keys [][]byte) (records []replica.KeyRecord
 }
 
 // deleteValuesPurgedByPeer keeps a recovery from resurrecting deleted keys. For each of the keys, this node has a
-// value that the intact peer lacks. The peer has seen every write up to its tombstone GC horizon. If it lacks an
-// older value, that value was deleted and its tombstone purged, so this node deletes it too.
+// value that the intact peer lacks. The peer has seen every write up to its tombstone GC horizon. If the value is
+// older than that horizon, the peer must have deleted it and purged the tombstone, so this node deletes it too.
 func (x *outgoingExchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 	var deletes []replica.KeyRecord
 	for _, key := range keys {

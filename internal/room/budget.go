@@ -1,9 +1,9 @@
 // Package room limits the memory used by values that a node reads for remote clients.
 //
-// A server has a Budget, and passes a Claim on it as the context of each read. A value is charged just before it is
-// copied, because only then is its size known. A read that exceeds the budget drops its results, waits, and reads
-// again. No read waits while it holds memory, so there is no deadlock. Sizes are never estimated, so small values
-// never wait.
+// A server has one Budget. The context of each read carries a Claim, which is the read's reservation in that
+// Budget. A value is charged just before it is copied, because only then is its size known. A read that exceeds the
+// budget drops its results, waits, and reads again. No read waits while it holds memory, so there is no deadlock.
+// Reads reserve nothing in advance, so a read with a small result never waits.
 package room
 
 import (
@@ -20,7 +20,7 @@ type Budget struct {
 	limit int64
 	// claimed is the number of bytes reserved through a Claim or with Acquire.
 	claimed atomic.Int64
-	// unclaimed is the number of bytes in use outside any reservation. Add counts them without checking the limit.
+	// unclaimed is the number of bytes reported with Add. They count towards the limit, but are never refused.
 	unclaimed atomic.Int64
 	// waiting is the number of goroutines blocked in Acquire.
 	waiting atomic.Int64

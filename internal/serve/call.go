@@ -19,7 +19,8 @@ const (
 	// The node gives up on a call slightly before the client's deadline, by 1/marginDivisor of the remaining time.
 	// The client then receives an error that names the slow owners, and not just its own timeout.
 	marginDivisor = 20
-	// maxMargin limits how long before the client's deadline the node gives up on a call.
+	// The node gives up on a call at most maxMargin ahead of the client's deadline, unless MaxRequest ends it
+	// sooner.
 	maxMargin = 50 * time.Millisecond
 	// replyRetryInterval is how often a reply is retried while the connection's send queue is full.
 	replyRetryInterval = time.Millisecond
@@ -102,15 +103,16 @@ func (c *clientCall) execute() wire.Reply {
 	return p
 }
 
-// needsTimer reports whether the call's context needs a timer. The coordinator enforces the deadline of the other
-// calls.
+// needsTimer reports whether the call's context needs its own timer to enforce the deadline. Without a timer, the
+// call relies on the coordinator's periodic deadline checks.
 func (c *clientCall) needsTimer(now time.Time) bool {
 	switch c.q.Op {
 	case wire.Get, wire.Write:
 		return false
 	case wire.Mutate, wire.Scan:
-		// The coordinator checks deadlines periodically, so with a small margin its reply could come too late. The
-		// client would then not learn that its mutation is safe to retry, or would lose a partial page.
+		// If the timeout is short, the client may give up before the coordinator's next periodic deadline check.
+		// The client would then not learn that its mutation is safe to retry, or would lose the items scanned so
+		// far.
 		return c.timeLeft(now)/marginDivisor < maxMargin
 	}
 	return true
@@ -135,8 +137,8 @@ func (c *clientCall) reply(p wire.Reply) {
 	}
 }
 
-// replyAfterBlockedCalls waits behind the other calls that are blocked on the connection's full send queue, and then runs the
-// callback reply. It gives up when the client disconnects, at the client's deadline, or after MaxRequest.
+// replyAfterBlockedCalls waits for this call's turn to use the connection's full send queue, and then calls the
+// given function. It gives up when the client disconnects, at the client's deadline, or after MaxRequest.
 func (c *clientCall) replyAfterBlockedCalls(reply func(context.Context)) {
 	c.conn.blockedReplies.Add(1)
 	defer c.conn.blockedReplies.Add(-1)
@@ -204,7 +206,7 @@ func newUptimeClock(node string) uptimeClock {
 	return uptimeClock{id: layoutDigest(wire.ClusterLayout{Node: node, Clock: uint64(now.UnixNano())}), origin: now}
 }
 
-// uptimeAt returns the clock's reading at the time now. The result is never 0.
+// uptimeAt returns how long the node has been running at the given time. The result is always positive.
 func (k *uptimeClock) uptimeAt(now time.Time) time.Duration { return max(now.Sub(k.origin), 1) }
 
 // timeLeft returns the time until the transport's deadline or the request's write deadline, whichever is earlier.

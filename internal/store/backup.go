@@ -31,9 +31,9 @@ const metadataFileName = series.MetadataFileName
 // data against the cluster.
 const keyFromBackup = "node/copied"
 
-// BackupMetadata is the metadata file of a checkpoint. Most fields are for human readers, because the engine's
-// files contain the same information. The metadata file is written before the engine's files. If it exists without
-// a finished engine directory, the backup or copy was interrupted.
+// BackupMetadata is the content of a backup's metadata file. Most fields are for human readers, because the
+// engine's files contain the same information. The metadata file is written first. If it exists without a finished
+// engine directory, the backup was only partly written or copied.
 type BackupMetadata struct {
 	Node      string    `json:"node"`
 	UID       uint64    `json:"uid,string"`
@@ -114,7 +114,8 @@ func toPublicBackupError(ctx context.Context, err error) error {
 	}
 }
 
-// hasEngineSubdir reports whether dir holds the data of a node, or a finished checkpoint.
+// hasEngineSubdir reports whether dir has a subdirectory with the storage engine's files, as a node's directory and
+// a finished checkpoint do.
 func hasEngineSubdir(fsys vfs.FS, dir string) bool { return isEngineDir(fsys, DataDir(dir)) }
 
 // isEngineDir reports whether dir itself has the files of an engine.
@@ -174,11 +175,12 @@ func loadMetadata(fsys vfs.FS, dir string) (n BackupMetadata, err error) {
 	return n, err
 }
 
-// readCheckpointMetadata returns the metadata of a checkpoint of the node uid. It returns the zero BackupMetadata
-// if the checkpoint has been opened as a node, or has no metadata file, as in versions up to 0.2.0.
+// readCheckpointMetadata returns the metadata of the checkpoint in dir, which must belong to the node with the
+// given UID. It returns the zero BackupMetadata if a node has since been started on dir, or if there is no metadata
+// file, as in versions up to 0.2.0.
 //
-// An unparsable file is reported as corrupt. A crash cannot cause one, because the file is synced before the
-// checkpoint's data is written.
+// An unparsable file is reported as corrupt. It cannot be the result of a crash, because the file is synced before
+// the checkpoint's data is written.
 func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (BackupMetadata, error) {
 	text, err := readFile(fsys, path.Join(dir, metadataFileName))
 	switch {
@@ -262,11 +264,11 @@ func findBackupSubdir(fsys vfs.FS, dir string) string {
 	return ""
 }
 
-// wasStartFromBackupInterrupted reports whether an earlier process began to start a node from this backup, but did
-// not finish.
+// wasStartFromBackupInterrupted reports whether an earlier attempt to start a node from this backup was
+// interrupted.
 //
-// The sign is that the backup's metadata file still exists, and that the node's start count still matches the file.
-// The file alone is not enough, because release 0.2.0 never deletes it.
+// That is the case if the backup's metadata file still exists, and the node has counted no start since the file was
+// written. The second condition is needed because release 0.2.0 never deletes the file.
 func (s *Store) wasStartFromBackupInterrupted() bool {
 	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
 	starts, _ := s.Keys.GetUint64(keyStarts) // a decoding error is reported later, by loadOrCreateIdentity
@@ -307,8 +309,8 @@ var ErrNoMember = errors.New("it holds no data of a cluster's member")
 type DirSummary struct {
 	Dir, Node string
 	Place     *Place
-	// Taken is when the backup was made. If that is unknown, Estimated is set, and Taken is derived from the last
-	// timestamp that the node's clock saved, if any.
+	// Taken is when the backup was made. If Estimated is set, the exact time is unknown. Taken is then the last
+	// time that the node's clock saved, or zero.
 	Taken     time.Time
 	Estimated bool
 	// Lacking is the number of partitions that are known to be missing data.
@@ -320,8 +322,8 @@ type DirSummary struct {
 	// opposed to being stale or missing unsynced writes.
 	Incomplete, Lost ring.Set
 
-	// Horizons holds each partition's tombstone GC horizon. If the directory lacks a key that was written at or
-	// below the horizon, the key was deleted.
+	// Horizons holds each partition's tombstone GC horizon. The node had received every write up to that timestamp.
+	// If such a write is absent from the directory, it was overwritten or deleted rather than missed.
 	Horizons []uint64
 }
 
@@ -334,14 +336,14 @@ func NewestByEpoch(dirs []*DirSummary) *DirSummary {
 // backups being restored.
 //
 // It omits the partitions that later gained an owner without a data transfer, as happens when a node joins an empty
-// cluster. Those partitions were empty at that time, so whatever c holds for them is obsolete.
+// cluster. Those partitions must have been empty by then, so any earlier data that c holds for them is obsolete.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }
 
-// loadDirSummary describes a data directory that is not running as a node. As a side effect, it makes the
-// directory's last membership epoch current in s. damaged lists the engine's corrupt ranges, and the backup's
-// metadata file is read from fsys.
+// loadDirSummary describes a data directory on which no node is running. As a side effect, it sets s.place from the
+// last membership epoch saved in the directory. damaged lists the engine's corrupt ranges. The backup's metadata
+// file is read from fsys.
 func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary, err error) {
 	c = &DirSummary{Dir: s.cfg.Dir, Node: string(s.Keys.Get(keyNode)), Estimated: true}
 	c.Chain, _, err = s.LoadEpochs()
@@ -380,8 +382,8 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 	c.Lacking = max(metadata.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
 	case metadata.Ready:
-		// The time of the backup is also the time of its data, because a majority had confirmed that the node was
-		// not running on an old copy of its directory.
+		// The recorded backup time can be trusted to show how recent the data is. A majority had confirmed that the
+		// node was not running on an old copy of its directory.
 		c.Taken = metadata.Taken
 		c.Estimated = false
 	case s.Clock.StampAtStartup() > 0:

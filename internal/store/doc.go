@@ -35,9 +35,9 @@
 //   - No other package writes to the engine, and every user record enters it through ApplyWrite. The exceptions are OfflineStore,
 //     RestoreProgress and PartitionMoves.Ingest, which write tables directly for partitions that have no horizon.
 //   - ApplyWrite validates a record and submits it to the write-ahead log (WAL) inside a write barrier. Code that changes
-//     an epoch, a closed timestamp or a horizon drains the barrier and then syncs. Every write accepted under the
-//     old state is therefore durable before the new state is announced.
-//   - In-memory state may be ahead of the disk only if that makes the node reject more.
+//     an epoch, a closed timestamp or a horizon waits for the writes inside the barrier, and then syncs. Every write
+//     accepted under the old state is therefore durable before the new state is announced.
+//   - A change of state may take effect before it is on disk only if it makes the node stricter about what it accepts.
 //   - Under an asynchronous SyncPolicy, a user record counts as "synced" once it is in the WAL buffer.
 //
 // The package knows no other nodes and sends no messages. All other packages of the node may call it.

@@ -13,8 +13,8 @@ import (
 // simulation's record of which node has which write, defined in horizons_checks.go.
 
 // assertNewPartitionsWereStreamed asserts that this node becomes an owner only of partitions whose data it has
-// received. It also tells the simulation to stop expecting writes in partitions that the node no longer stores. old
-// is nil for the first epoch after a start.
+// received. Simulation tests track the writes that each node should have, and this function removes the node's
+// dropped partitions from that list. old is nil for the first epoch after a start.
 func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
 	m.store.withWriteHistory(place, func(_ *clusterWriteHistory, own *nodeWriteHistory) {
 		if old == nil {
@@ -68,8 +68,8 @@ func (m *PartitionMoves) assertStreamedAllWrites(place *Place, partitions ring.S
 	})
 }
 
-// assertSafeToDrop asserts that the cluster does not rely on the partitions that this node is about to delete. The
-// node must not own them, or have told the cluster that it received their data in the current move.
+// assertSafeToDrop asserts that the cluster does not rely on the partitions that this node is about to delete. It
+// fails if the node owns one of them, or has reported one as received in the current move.
 func (st *moveState) assertSafeToDrop() {
 	invariants.Check(!st.leftover.Overlaps(st.place.Owned), "drop-first",
 		"partitions are dropped that epoch %d has this node own", st.place.Number)

@@ -59,13 +59,13 @@ func (e *cacheEntry) memoryBytes() int64 {
 	return int64(size)
 }
 
-// An cacheEntrySet holds the entries of a watch cache. The zero value is an empty set.
+// A cacheEntrySet holds the entries of a watch cache. The zero value is an empty set.
 type cacheEntrySet struct {
 	inOrder tokenOrderedList[*cacheEntry]
 	// others holds the entries that are not in the sorted list, oldest first. They either did not come from a scan,
 	// or arrived out of order.
 	others []*cacheEntry
-	// byKey maps keys to the entries in the slice others.
+	// byKey indexes the entries that are not in the sorted list.
 	byKey map[string]*cacheEntry
 }
 
@@ -80,8 +80,8 @@ func (es *cacheEntrySet) find(key string) *cacheEntry {
 }
 
 // add inserts the entry of a new key. Keys from a scan arrive in token order, and are appended to the sorted list.
-// Other keys go into the map: appending one key with a high token would keep the scan's remaining keys out of the
-// list.
+// Other keys go into the map. The list accepts only increasing tokens, so after one stray key with a high token it
+// would reject the rest of the scan.
 func (es *cacheEntrySet) add(e *cacheEntry, fromScan bool) {
 	if fromScan && es.inOrder.tryAppendInOrder(e) {
 		return
@@ -194,8 +194,9 @@ func (h *Hub) rereadExpiredLocked(now monotonicTime) (untilNextCheck time.Durati
 		// watch must not show the value.
 		lead := h.life.MaxClockOffset
 		if f.asOf >= f.newestWatcherStart {
-			// No new watcher is waiting, so backdate the expiry by at most one tick. Until the key is reread, the
-			// cache appears to lag by that amount, and a large lag would cause needless Stale events.
+			// Only new watchers need the full allowance for clock offset, and none is waiting, so reduce it. The
+			// cache counts as out of date by this amount until the key is reread, and a large amount would cause
+			// needless Stale events.
 			lead = min(lead, tick)
 		}
 		since := now + left - lead

@@ -19,7 +19,7 @@ const (
 	// tick is the interval of periodic work on watch caches. It is also how long an owner holds a long poll when it
 	// has nothing to report.
 	tick = 500 * time.Millisecond
-	// StaleAfter is how long a watch may be unable to confirm that it is up to date before it emits a Stale event.
+	// StaleAfter is the delay before a Stale event, counted from when a watch was last known to be up to date.
 	StaleAfter = 3 * time.Second
 	// maxReadingCaches is the maximum number of watch caches that read keys concurrently.
 	maxReadingCaches = 128
@@ -67,7 +67,7 @@ type Hub struct {
 		// serial is the last serial number assigned to a watch cache, long-poll link or scan.
 		serial uint64
 		bytes  int64
-		// lastProgressAt is when any watch cache's scan of an owner last made progress.
+		// lastProgressAt is the last time that a scan made progress, across all watch caches.
 		lastProgressAt monotonicTime
 	}
 }
@@ -147,9 +147,9 @@ func (h *Hub) tickLocked(now monotonicTime) {
 	h.wakeNewWatchersLocked()
 }
 
-// reconnectIfOwnersChangedLocked reconnects all watch caches and scans their owners again if a new epoch has
-// changed any partition's owners. The scan is needed because a partition move copies whole tables, whose keys are
-// not reported as changes (rule: watch-epoch).
+// reconnectIfOwnersChangedLocked checks whether a new epoch has changed any partition's owners. If so, every watch
+// cache connects to the current owners of its keys and scans those keys again. The scan is needed because a
+// partition move copies whole tables, whose keys are not reported as changes (rule: watch-epoch).
 func (h *Hub) reconnectIfOwnersChangedLocked() {
 	v := h.cluster.View()
 	if v == nil || (h.mu.view != nil && (h.mu.view.Number == v.Number || !defences.WatchEpoch)) {
@@ -172,8 +172,8 @@ func (h *Hub) reconnectIfOwnersChangedLocked() {
 	}
 }
 
-// ownersUnchangedSince reports whether no partition has changed owners or started to move between the given epoch and
-// the epoch of place. For example, epochs that add a standby or let a member restart change no owners.
+// ownersUnchangedSince reports whether all partitions have kept their owners since the given epoch, and none is
+// moving. That can be true across several epochs, for example if they only add a standby or permit a restart.
 func ownersUnchangedSince(place *store.Place, epoch uint64) bool {
 	changed := place.Ring.Select(func(p int) bool { return place.Ring.Changed(p) > epoch })
 	return epoch <= place.Number && place.Self >= 0 && place.Move == nil && changed.Len() == 0

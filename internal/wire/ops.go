@@ -80,7 +80,7 @@ var operations = [256]struct {
 	Status:  {"status", access.Status, traitReads},
 	Plan:    {"plan", access.Status, traitReads},
 
-	// Any authenticated client may request a diagnostic report, because it omits the keys that the client may not
+	// Any authenticated client may request a diagnostic report. The report includes only keys that the client may
 	// read.
 	HotKeys:       {"top", access.Status, traitReads},
 	SlowCalls:     {"slow", access.Status, traitReads},
@@ -153,8 +153,8 @@ type ClusterLayout struct {
 	//   - Conflicts are resolved by last-write-wins.
 	//   - The client may access all keys.
 	Bundles bool
-	// ShortReads is how many short reads of many keys the node runs concurrently for one connection. Nodes up to
-	// version 0.6.0 do not report it.
+	// ShortReads is the node's limit on concurrent short reads per connection. A short read is a multi-key read
+	// whose result is expected to be small. Nodes up to version 0.6.0 do not report the limit.
 	ShortReads int32
 	Epoch      uint64
 	// Clock identifies this run of the node's process, and is never 0. Clients send it with each write deadline,
@@ -176,8 +176,8 @@ type LayoutRequest struct{ Epoch uint64 }
 // applying it.
 const AndGet = "\x00"
 
-// Contains turns a Get into a test for an element of a set. The request's Value is this prefix followed by the
-// element. If the key holds a set without siblings, the node replies with only the test's result. Nodes up to
+// Contains is a prefix for the Value of a Get request. It asks whether the key's set contains the element that
+// follows the prefix. If the key holds a set without siblings, the node replies with only the answer. Nodes up to
 // version 0.6.0 ignore the Value and return the item.
 const Contains = "?"
 

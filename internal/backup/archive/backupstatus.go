@@ -22,9 +22,9 @@ type BackupStatus struct {
 	// Uploaded is set if the base backup is stored in the bucket. Until a cluster's first backup, the cluster's
 	// initial state serves as the base, and Uploaded is false.
 	Uploaded bool
-	// OwnersSinceEpoch is the membership epoch in which the partition got its current owners. A node in an earlier
-	// epoch has missed that change. It should not back up the partition, because no restore to a time after the
-	// change could use its upload.
+	// OwnersSinceEpoch is the membership epoch in which the partition got its current owners. A node that is still
+	// in an earlier epoch should not back up the partition. Its backup would be useless for restoring any time
+	// after the owners changed.
 	OwnersSinceEpoch uint64
 	// Recovering is set while the cluster recovers from the forced removal of an owner. A base backup taken before
 	// the recovery ends would be unusable.
@@ -32,8 +32,9 @@ type BackupStatus struct {
 	// Outdated is set if a new base backup is due, because the current base is too old, is encrypted with a former
 	// key, or is smaller than the log to replay on top of it.
 	Outdated bool
-	// Stale is set if the base backup is older than the retention period, and should be replaced as soon as the
-	// partition's tombstone GC horizon advances.
+	// Stale is set if the base backup is older than the retention period and should be replaced. The replacement is
+	// due once the partition's tombstone GC horizon has passed Horizon, or at once if the encryption key has
+	// changed.
 	Stale bool
 	// Suspect is set if the archive may differ from the live data, so that a new base backup is due immediately.
 	// The cause is a partial restore, or uploads by version 0.4.0, which could omit writes.

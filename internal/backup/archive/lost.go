@@ -29,14 +29,16 @@ func (l lostTokenRanges) overlaps(lo, hi uint64) bool {
 	return slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= hi && lo <= r.hi })
 }
 
-// filterOutLostRanges wraps the given filter so that it also rejects an upload's unreadable pages and part objects.
+// filterOutLostRanges returns a filter that is like wanted, but also rejects any token range that lies entirely
+// within a lost range.
 func (l lostTokenRanges) filterOutLostRanges(wanted TokenFilter) TokenFilter {
 	return func(lo, hi uint64) bool {
 		return wanted(lo, hi) && !slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= lo && hi <= r.hi })
 	}
 }
 
-// unreadableTokenRanges returns the token ranges of an upload's pages that were found unreadable, and of its missing parts.
+// unreadableTokenRanges returns the token ranges that cannot be read from u, because a page is known to be
+// unreadable or an object is missing.
 func (c *Catalog) unreadableTokenRanges(u *Upload) lostTokenRanges {
 	lost := slices.Clone(c.lost[u.partName(0)])
 	for i, p := range u.Parts {

@@ -18,8 +18,8 @@ const (
 	LogSegment ObjectKind = "tail"
 	// A BaseBackup contains all of one owner's data for some partitions.
 	BaseBackup ObjectKind = "base"
-	// An IncrementalBackup makes up for a gap in an owner's log segments. For some partitions, it contains all of
-	// the owner's records that are newer than a given timestamp.
+	// An IncrementalBackup makes up for a gap in an owner's log segments. It covers a set of partitions, and
+	// contains all of the owner's records in them that are newer than a given timestamp.
 	IncrementalBackup ObjectKind = "patch"
 	// A Placement stores the topology of an epoch in which the owners of some partition changed.
 	Placement ObjectKind = "placement"
@@ -33,8 +33,8 @@ const (
 	unfinishedSuffix = ".tmp"
 )
 
-// A Name is a parsed object name. It carries enough information to skip redundant uploads without reading their
-// headers.
+// A Name is a parsed object name. A reader of the archive can tell from the names alone which uploads are
+// redundant, and need not fetch their headers.
 type Name struct {
 	Cluster       string // the cluster ID in hexadecimal
 	Kind          ObjectKind
@@ -108,8 +108,8 @@ func newBadObjectError(n Name, what string) *BadObjectError {
 	return &BadObjectError{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
 }
 
-// withObjectName returns a copy of the error with a different object name. Callers pass the name of an upload, to
-// attribute damage in one of its objects to the whole upload.
+// withObjectName returns a copy of the error that is attributed to head, the object that identifies a whole upload.
+// The error's text still names the object that is missing or unusable.
 func (f *BadObjectError) withObjectName(head Name) *BadObjectError {
 	return &BadObjectError{head, f.text, f.kind, f.missing}
 }

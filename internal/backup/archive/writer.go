@@ -14,7 +14,8 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// PageBytes is the target size of a page's records. Reading a single key fetches one page from each upload.
+// PageBytes is the target size of a page's records. A reader must fetch a whole page to look up a single key in an
+// upload.
 const PageBytes = 60 << 10
 
 // partBytes is the target size of one object of an upload.

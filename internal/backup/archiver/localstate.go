@@ -14,9 +14,10 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// This file detects that the data directory and the archive have diverged. Either the directory is a stale copy, so
-// that the archive contains writes that the cluster may have lost (rule: archive-follows), or the archive has lost
-// the node's objects.
+// This file detects two ways in which the data directory and the archive can diverge:
+//   - The directory was replaced with an older copy. The archive may then contain writes that the cluster has lost
+//     (rule: archive-follows).
+//   - The archive has lost the node's objects.
 
 const keyLocalState = "archive/ties"
 
@@ -31,7 +32,7 @@ type LocalState struct {
 }
 
 type savedState struct {
-	// Start is the random ID of the last process that archived from this data directory.
+	// Start identifies the last run of the node that archived from this data directory. Each run has a random ID.
 	Start uint64
 	// Since is when the node's most recent run began to archive, in Unix milliseconds. The log segments of all
 	// earlier runs end before this time.
@@ -51,8 +52,8 @@ type savedState struct {
 	Missed bool `json:",omitempty"`
 	// IsBackup is set if the data directory came from a backup and has not yet been compared with the archive.
 	IsBackup bool
-	// PutBack is nonzero if the data directory was rolled back to an older copy. It is the time at which that was
-	// detected, and is cleared once new base backups supersede the rolled-back writes.
+	// PutBack is when the node detected that its data directory had been replaced with an older copy, in Unix
+	// milliseconds, or 0. It is reset once new base backups have brought the archive in line with the node's data.
 	PutBack int64
 }
 
@@ -74,8 +75,8 @@ func OpenLocalState(st *store.Store) *LocalState {
 	return l
 }
 
-// RecordStartWithoutArchive records that the node was started without an archive. It reports whether this is the
-// first such start since the node last archived.
+// RecordStartWithoutArchive notes that the node was started with archiving turned off. If the node used to archive,
+// it returns true for the first such start, and false for the following ones until uploads resume.
 func (l *LocalState) RecordStartWithoutArchive() (first bool) {
 	l.update(func(r *savedState) {
 		first = r.Stored && !r.Missed
@@ -121,8 +122,8 @@ var errStaleDirectory = errors.New("kvstore: this node runs on an older copy of 
 	"so its uploads count only after new bases; " +
 	"these follow within minutes if all owners are up")
 
-// detectStaleDirectory checks, once per run, whether the data directory was replaced by an older copy. last names
-// the node's newest log segment, or is zero.
+// detectStaleDirectory checks, once per run, whether the data directory was replaced by an older copy. The argument
+// last is the name of the node's newest log segment, or zero if there is none.
 func (up *logUploader) detectStaleDirectory(ctx context.Context, last archive.Name) error {
 	known := up.archiver.LocalState.get()
 	if known.Start == up.archiver.store.Self.Actor {
@@ -199,8 +200,8 @@ func (up *logUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster s
 	}
 }
 
-// probeAutoRestoreSource verifies that the bucket and keys configured for automatic restores can read this node's
-// uploads. It records a failure in the archive's status.
+// probeAutoRestoreSource checks that an automatic restore could read this node's uploads, using the bucket and
+// encryption keys in Options.RestoreFrom. If not, it records an error in the archive's status.
 func (m *maintenanceWorker) probeAutoRestoreSource(ctx context.Context, last *archive.Upload) {
 	if m.archiver.AutoRestoreSource == nil || m.sourceCompared {
 		return

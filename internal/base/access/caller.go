@@ -30,8 +30,8 @@ const (
 	// ReadWrite requires the rights to read and to write a key. It is for writes whose response reveals the key's
 	// current value.
 	ReadWrite
-	// List requires the right to read at least some keys with a prefix. The results must be filtered with
-	// Caller.Sees.
+	// List is the class of operations that scan a key prefix. The caller needs read access to only a part of that
+	// prefix's keys, so the results must be filtered with Caller.Sees.
 	List
 	// Follow is the class of operations that watch a key prefix for changes. It requires the right to read every
 	// key with that prefix. Filtering out the unreadable keys would not be enough, because they would still affect
@@ -127,9 +127,9 @@ func (c *Caller) Narrow(scanPrefix string) (longerPrefix string) {
 	return longer
 }
 
-// NarrowUngrouped makes a scan's prefix as long as possible without excluding any ungrouped key that the caller may
-// read. Unlike Narrow, it also lengthens the empty prefix, so the scan may miss keys in key groups. ok is false if
-// the caller may read no key with the prefix.
+// NarrowUngrouped is like Narrow, but also extends the empty prefix. A scan with the extended prefix finds every
+// readable key outside key groups, but may miss keys inside them. ok is false if the caller cannot read any key
+// that starts with scanPrefix.
 func (c *Caller) NarrowUngrouped(scanPrefix string) (longerPrefix string, ok bool) {
 	r := c.rights()
 	if r == nil {
@@ -301,7 +301,8 @@ func MarkMonitoringCall(ctx context.Context) context.Context {
 	return context.WithValue(ctx, monitoringContextKey{}, true)
 }
 
-// IsMonitoringCall reports whether ctx comes from MarkMonitoringCall.
+// IsMonitoringCall reports whether ctx belongs to a call made by monitoring, such as a health check. See
+// MarkMonitoringCall.
 func IsMonitoringCall(ctx context.Context) bool { return ctx.Value(monitoringContextKey{}) != nil }
 
 type diagnosticsViewerContextKey struct{}

@@ -58,8 +58,8 @@ func (l *SlowLog) Recent(now time.Time, readablePrefixes AllowedKeyPrefixes) (ca
 	return calls
 }
 
-// LatestCalls selects the most recent calls, up to limit, and sorts them slowest first. Fast failures get at most
-// half of the places, unless there are too few slow calls to fill the rest. It reorders its argument.
+// LatestCalls selects the most recent calls, up to limit, and sorts them slowest first. It selects at most limit/2
+// calls that failed quickly, unless there are too few slow calls to reach the limit. It reorders its argument.
 func LatestCalls(calls []report.SlowCall, limit int) []report.SlowCall {
 	slices.SortStableFunc(calls, func(a, b report.SlowCall) int { return b.Time.Compare(a.Time) })
 	var latest, surplus []report.SlowCall

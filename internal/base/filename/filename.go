@@ -57,8 +57,8 @@ func (s Syntax) ToPortable(name string) string {
 	rest := strings.ReplaceAll(name[len(volume):], `\`, "/")
 	switch {
 	case strings.HasPrefix(rest, "/"):
-		// Clean the path after the volume now. A later path.Clean of the whole name would let ".." remove the
-		// volume.
+		// Resolve ".." elements before the volume is prepended. Otherwise a later path.Clean could remove the
+		// volume, as in "C:/..".
 		rest = path.Clean(rest)
 	case rest == "" && isDrive(volume):
 		// A bare drive such as "C:" means the working directory on that drive, not its root.
@@ -99,8 +99,8 @@ func (s Syntax) Volume(name string) string {
 	return `\\` + strings.Join(elements[:min(count, len(elements))], `\`)
 }
 
-// IsVolume reports whether a portable name consists only of a volume. Such a name has no parent directory, whatever
-// path.Dir returns.
+// IsVolume reports whether name, a result of ToPortable, is just a drive or a network share. Such a name has no
+// parent directory, so path.Dir must not be used to find one.
 func (s Syntax) IsVolume(name string) bool { return name != "" && len(s.Volume(name)) == len(name) }
 
 func isDrive(s string) bool {

@@ -10,8 +10,8 @@ const (
 	// is enough to send the largest record at 100 kbit/s.
 	maxBackoffLevel BackoffLevel = 6
 	// A request is fast if it finishes within 1/fastRequestDivisor of its timeout. A fast request lowers the
-	// backoff level, which doubles the request size and halves the timeout. That uses up a factor of 4, so 8 leaves
-	// a safety factor of 2.
+	// backoff level, which doubles the request size and halves the timeout. At the same speed, the next request
+	// still finishes within half of its timeout.
 	fastRequestDivisor = 8
 )
 

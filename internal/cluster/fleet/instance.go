@@ -18,7 +18,7 @@ type InstanceStatus struct {
 	Uptime time.Duration
 	// UsedBytes is the size of the member's data. FreeBytes is the free space on its volume, or −1 if unknown.
 	UsedBytes, FreeBytes int64
-	// Missed records how long this member has been unable to reach each other member.
+	// Missed holds the peers that this member cannot reach, and how long each has been unreachable.
 	Missed UnreachableDurations
 	// HeldBack is set if this new instance reports itself as not ready to its platform, such as Kubernetes, because
 	// a data owner is unreachable.
@@ -41,17 +41,17 @@ type Member struct {
 // clock differences, so a pause of the observing node does not count against other members.
 type UnreachableDurations map[uint64]time.Duration
 
-// briefAbsence is how long a voter may appear unreachable merely because its machine is overloaded.
+// briefAbsence is the longest period of unreachability that is attributed to an overloaded machine.
 const briefAbsence = 10 * time.Second
 
 // Advance returns how long each member has been unreachable after one more tick. isUnreachable is called with each
 // member's index in e.
 //
-// Voters that come and go suggest a network fault rather than dead machines. So when a voter disappears or returns,
-// the durations of the other unreachable voters are reset.
-//
-// However, a machine that stalls now and then must not keep a dead owner from being replaced. A long absence (over
-// briefAbsence) is therefore reset only when another voter returns from a long absence.
+// Voters that come and go suggest a network fault rather than dead machines, so they reset the durations of the
+// other unreachable voters:
+//   - A duration of up to briefAbsence is reset whenever another voter disappears or returns.
+//   - A longer duration is reset only when another voter returns after more than briefAbsence. Otherwise a machine
+//     that stalls now and then could keep a dead owner from being replaced.
 func (a UnreachableDurations) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) UnreachableDurations {
 	next := UnreachableDurations{}
 	changed := false

@@ -105,7 +105,8 @@ func (o *Owner) replyWithRetry(r cluster.Request, head, body []byte) {
 // newReadReply builds the reply to a read from the local record c. The reply includes the tombstone GC horizon in
 // three cases:
 //   - There is no record. The absence then counts as a delete of any write older than the horizon (rule: covered).
-//   - The record is causal. A session needs the horizon to tell a purged write from one that has not arrived.
+//   - The record has a causal history. If it lacks a write that the client's session has seen, the horizon tells
+//     whether that write was purged or has yet to arrive.
 //   - A partition move is in progress. New owners need no read repair for records older than the horizon.
 func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.Request) replica.Reply {
 	p := o.store.ReplyHeaderAt(r.Arrived, replica.OK)

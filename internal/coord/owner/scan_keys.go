@@ -9,7 +9,8 @@ import (
 )
 
 // OpScanKeys is a scan with PageOptions, which truncate the values or shorten the page. Versions up to 0.5.0 have
-// no handler for it. The request is encoded as:
+// no handler for it. The request begins with one byte for PageOptions.Detail and the flags, and one byte for
+// PageOptions.Step:
 //
 //	detail 1 | step 1 | replica.ScanRequest
 const OpScanKeys replica.Op = 37
@@ -28,7 +29,7 @@ type PageOptions struct {
 	OmitValues bool
 }
 
-// These bits encode PageOptions.Short and PageOptions.OmitValues in the detail byte of an OpScanKeys request.
+// These bits encode PageOptions.Short and PageOptions.OmitValues in the first byte of an OpScanKeys request.
 const (
 	shortFlag      = 1 << 7
 	omitValuesFlag = 1 << 6
@@ -69,9 +70,9 @@ const (
 	Keys
 )
 
-// TruncateValues returns r with each value that the scan does not need cut to one byte. The version, expiry and
-// number of siblings do not change. One byte is kept because an empty value is special: it merges with a counter,
-// set or map instead of conflicting with it.
+// TruncateValues returns r without the data that the scan does not need. Each unneeded value is cut to one byte.
+// The version, expiry and number of siblings do not change. One byte is kept because an empty value is special: it
+// merges with a counter, set or map instead of conflicting with it.
 //
 // TruncateValues is deterministic and idempotent, so owners with the same record return the same result. The result must
 // never be stored, because it has the same dot as the complete record. It may share memory with r.

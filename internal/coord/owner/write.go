@@ -28,9 +28,9 @@ func (o *Owner) Write(w *store.WriteBatch, deadline time.Time) {
 	o.write(w, deadline)
 }
 
-// writeUnlessAlreadyStored handles a read repair while the engine refuses new values, for example because the disk is full.
-// The reader has not asked every owner, so this node may already have the record. If so, the node acknowledges
-// without writing, which may complete the reader's quorum.
+// writeUnlessAlreadyStored handles a read repair while the engine refuses new values, for example because the disk
+// is full. A read does not query every owner, so it may try to repair a node that already has the record. In that
+// case this node acknowledges without writing, which may complete the read's quorum.
 func (o *Owner) writeUnlessAlreadyStored(w *store.WriteBatch, deadline time.Time) {
 	w.CloneRecords()
 	w.Began = time.Time{} // Keep the time spent waiting for a worker out of the WAL latency metric.
@@ -87,7 +87,8 @@ func (o *Owner) writeSlowPath(w *store.WriteBatch, verdict store.WriteResult, de
 	}
 }
 
-// A remoteWrite is a write from another node's coordinator that is waiting for the WAL.
+// A remoteWrite is a write request received from another node. It holds the state needed to reply once the write is
+// in the WAL.
 type remoteWrite struct {
 	store.WriteBatch
 	owner   *Owner
@@ -106,9 +107,9 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		return
 	}
 	if o.store.Clock.ObserveRecord(&q.Record) != nil {
-		// The record's timestamp is too far ahead of this node's clock. Refuse the write before it reaches the
-		// store. There, even a failed write marks the node as non-empty, which rules out a join that requires an
-		// empty cluster.
+		// The record's timestamp is too far ahead of this node's clock. Refuse the write here, because the store
+		// would mark the node as non-empty even if the write failed. That mark would prevent the kind of join that
+		// requires an empty cluster.
 		r.ReplyWithStatus(replica.ClockSkew)
 		return
 	}

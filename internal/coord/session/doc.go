@@ -1,4 +1,4 @@
-// Package session keeps calls that share a context from going back in time. A session records the versions of each
-// key that the calls have seen, and package coord makes sure that later calls see no older version. A remote client
-// and a node exchange the session's entries for a call's keys as KeyHistories.
+// Package session ensures that calls which share a context never see a key revert to an older version. A session
+// records the versions of each key that its calls have seen, and package coord checks later calls against them. For
+// remote clients, requests and replies carry the recorded versions of the call's keys as KeyHistories.
 package session

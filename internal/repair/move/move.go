@@ -66,7 +66,8 @@ type Mover struct {
 	streaming     pace.BacklogTimer
 	pollAllowance pace.SlowLinkBackoff
 	started       time.Time
-	// epochAwaitingArchive is the number of the epoch whose successor this node is delaying for the archive, or 0.
+	// epochAwaitingArchive is nonzero while this node delays a membership change to let the archive catch up. It
+	// holds the number of the epoch in which the node is waiting.
 	epochAwaitingArchive atomic.Uint64
 	// stopID is 0 until a graceful shutdown begins. It then holds an ID that tells this shutdown apart from the
 	// node's earlier ones.
@@ -90,10 +91,10 @@ type Mover struct {
 		silentSince map[uint64]time.Time
 		// unreachableDurations records how long members have been away. It is replaced, never modified in place.
 		unreachableDurations fleet.UnreachableDurations
-		// departingSince is when this node first noticed that it had stopped accepting client calls in order to
-		// leave the cluster.
+		// departingSince is when a status poll first found this node leaving the cluster and refusing new client
+		// calls.
 		departingSince time.Time
-		// upgrade is the running attempt to enable the cluster format for Paxos writes, or nil.
+		// upgrade is the running attempt to upgrade the cluster so that it allows Paxos writes, or nil.
 		upgrade *formatUpgradeAttempt
 		// diskFullAt is when streaming last failed for lack of disk space.
 		diskFullAt time.Time

@@ -26,8 +26,8 @@ const (
 	// overdueAfter is the longest that rebalancing waits for a joining node that has died. It gives up sooner if
 	// another membership change is waiting.
 	overdueAfter = 10 * time.Minute
-	// diskFullCooldown is how long a node accepts no new partitions after its disk was full. Deleting the received
-	// data frees space, but an immediate retry would fill it again.
+	// diskFullCooldown is how long a node accepts no new partitions after a transfer has filled its disk. Deleting
+	// the partly transferred data frees space, but an immediate retry would fill the disk again.
 	diskFullCooldown = time.Minute
 )
 
@@ -59,8 +59,8 @@ func (m *Mover) encodeLocalReport(v *cluster.View, lossFilter []byte) []byte {
 	pending := m.store.Moves.PartitionsToStream(v.Place)
 	lacking := v.Held.Intersect(v.InMove)
 	if m.cluster.IsDataDirConfirmedCurrent() {
-		// Report a moving partition as lacking only if it is damaged or not yet received. The stored list of
-		// received partitions can be trusted, because the data directory has not been rolled back.
+		// The data directory has not been rolled back, so its list of received partitions can be trusted. Instead
+		// of reporting all moving partitions as missing, report only those that are damaged or not yet received.
 		lacking = lacking.Intersect(m.store.Damage.IncompletePartitions()).Union(pending)
 	}
 	if defences.AwaitPulls {
@@ -188,8 +188,8 @@ func (s *pollResult) unresponsiveAmong(ids []string) []string {
 }
 
 // partitionsAtRisk returns the partitions that may lose acknowledged writes if the members in goneIDs, and those
-// already declared lost, never return. A partition is at risk if some write quorum includes none of its remaining
-// owners with intact data. This also applies to the local quorums of each data centre that has several owners.
+// already declared lost, never return. A partition with such an owner is at risk if a majority of its owners are
+// gone or have lost data. The same test applies within each data centre that has several owners.
 func (s *pollResult) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
 	mostGone := func(owners []int32, p int) bool {
 		away := 0

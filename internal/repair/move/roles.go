@@ -43,7 +43,7 @@ func (m *Mover) absenceLoop() {
 	}
 }
 
-// mayBeDown reports whether the connection state or gossip leaves any doubt that a member is running.
+// mayBeDown reports whether n is a peer that is disconnected, or that gossip does not list as alive.
 func mayBeDown(n *cluster.Node, gossipByID map[string]gossip.Member) bool {
 	g, known := gossipByID[n.ID]
 	return !n.Local() && (!n.Up() || !known || g.State != gossip.Alive)
@@ -100,9 +100,9 @@ func (m *Mover) instanceStatusJSON(v *cluster.View) string {
 	return string(b)
 }
 
-// assignsRolesAutomatically reports whether the cluster must make decisions about its members by itself. It chooses
-// the members that store data if Policy.Owners is set. It also chooses the order of shutdowns while any member is
-// stopping.
+// assignsRolesAutomatically reports whether the cluster is in charge of either of these decisions:
+//   - Which members store data. This applies if Policy.Owners is set.
+//   - The order in which members shut down. This applies while any member is stopping.
 func (m *Mover) assignsRolesAutomatically(v *cluster.View) bool {
 	return v.Policy.Owners > 0 || m.cfg.Policy.Owners > 0 || anyMemberStopping(v)
 }
@@ -225,8 +225,8 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		}
 		needed = needed || isOwnerOrVoter(v) || isOwnerOrVoter(latest)
 		if ctx.Err() == nil || waiting == nil {
-			// Remember what the shutdown is waiting for. A check that ctx interrupted does not overwrite an
-			// earlier, more useful reason.
+			// Remember what the shutdown is waiting for. If ctx has ended, the latest check may have been
+			// interrupted, so an earlier reason is kept instead.
 			waiting = AddOwnersOptionAdvice(latest, why)
 		}
 		late := ctx.Err() != nil || run.Since(began) > standbyStopTimeout

@@ -41,8 +41,8 @@ func (m *Mover) servePageRequest(r cluster.Request) {
 	if v.Moving(v.Ring.Partition(q.Lo)) {
 		m.Counts.BytesOut.Add(uint64(len(buf.records) + len(buf.blocks)))
 	}
-	// Also send the time up to which this node has confirmed TTLs as expired, so that the new owner treats the same
-	// records as expired.
+	// Also send the expiry watermark: this node treats all TTLs that end by that time as expired, and the new owner
+	// must do the same.
 	r.Reply(r.PrependExpiryWatermark(nil, head), body)
 }
 
@@ -120,9 +120,9 @@ type outgoingPage struct {
 	deadline time.Time // the request's deadline
 }
 
-// readRecords adds the scanned records that the requester lacks to the page. It stops when the page is full, or
-// after a quarter of the request's remaining time. Without the time limit, requests to a node with a slow disk
-// would always time out.
+// readRecords fills the page with records from scan, skipping those that the requester already has. It stops when
+// the page is full, or after a quarter of the request's remaining time. Without the time limit, requests to a node
+// with a slow disk would always time out.
 func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoingPage) error {
 	scansLeft := page.maxScanned
 	last := uint64(0)
@@ -178,8 +178,9 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, partition int
 	case m.store.Damage.IncompletePartitions().Has(partition):
 		return errs.Damaged
 	case v.Moving(partition) && m.store.Watermark.MayHaveBeenLostInRestart():
-		// The reply must say which TTLs this node has treated as expired, but the node has just restarted and may
-		// have forgotten. Make the requester retry until those TTLs have certainly expired by the local clock too.
+		// The reply must include the time up to which records have expired. Peers with faster clocks can advance
+		// that time, and this node may have forgotten it in a recent restart. Make the requester retry until the
+		// local clock has caught up.
 		return errs.Overloaded
 	case q.Promise > m.store.Clock.TimestampAtNowPlus(0):
 		return errs.ClockSkew

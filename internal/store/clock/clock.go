@@ -21,10 +21,10 @@ import (
 // a new bound about this often. After a crash, the node waits at most this long for the time to pass the bound.
 const ceilingAhead = 2 * time.Second
 
-// These constants set how far ahead the clock saves its upper bound on timestamps when the disk is slow: by the
-// duration of ceilingAheadSyncs syncs, up to maxCeilingAhead. Writes stall if the clock reaches the bound before
-// the next one is synced. With syncs of 3 s, for example, the bound is 12 s ahead and is renewed when 6 s are left.
-// That suffices even if the sync takes twice as long as usual.
+// Writes stall if the clock reaches its saved upper bound on timestamps before a higher bound is synced. On a slow
+// disk, the bound is therefore set further ahead. It allows time for ceilingAheadSyncs syncs, up to
+// maxCeilingAhead. With syncs of 3 s, for example, the bound is 12 s ahead and is renewed when 6 s are left. That
+// suffices even if the sync takes twice as long as usual.
 const (
 	ceilingAheadSyncs = 4
 	maxCeilingAhead   = 30 * time.Second
@@ -39,8 +39,8 @@ type TimestampCeiling struct {
 }
 
 // minCeilingRaise is the minimum distance between the current timestamp and a newly saved upper bound on
-// timestamps. Just after a crash, the clock runs ahead of real time, and a bound computed from real time would
-// leave no room for new timestamps.
+// timestamps. It leaves room for new timestamps even just after a crash, when the clock is already ahead of real
+// time.
 const minCeilingRaise = 10 * time.Millisecond
 
 // A Clock issues this node's timestamps. It never exceeds a durable upper bound, the ceiling, and resumes from that
@@ -60,8 +60,8 @@ type Clock struct {
 	// time that it added to that bound because of a slow disk.
 	oldCeiling        uint64
 	oldSlowDiskMargin time.Duration
-	// resumed is the timestamp from which the clock continued at startup. It is the upper bound on timestamps that
-	// the previous process saved, unless tombstone GC had saved a higher timestamp.
+	// resumed is the timestamp from which the clock continued at startup. It is the previous process's upper bound
+	// on timestamps, or the highest closed timestamp of any partition if that is higher.
 	resumed uint64
 	// inherited is the upper bound on the timestamps of the cluster that this cluster was restored from.
 	inherited    atomic.Uint64
@@ -157,9 +157,9 @@ func (c *Clock) TimestampAtNowPlus(offset time.Duration) uint64 {
 // StampAheadOfWallClock returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
 // back to TimestampAtNowPlus.
 //
-// Prefer this method if the result will be used to advance c. Just after startup, TimestampAtNowPlus may take c's
-// highest timestamp to be the current time, so that the leads add up. Three quick advances with a lead of 10 ms
-// would then put c 30 ms ahead.
+// Prefer this method if the result will be used to advance c. Just after startup, TimestampAtNowPlus may count from
+// c's highest timestamp instead of the wall time. Each advance would then build on the previous one: three quick
+// advances of 10 ms would put c 30 ms ahead, instead of 10 ms.
 func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.PhysicalTime().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
@@ -200,15 +200,17 @@ func (c *Clock) MaxPossibleWriteStamp() uint64 {
 	return addDurationToTimestamp(c.lastAtSave.Load(), ceilingAhead)
 }
 
-// IsDirectoryRolledBack reports whether the data directory was replaced with an older copy. That is the case if its
-// saved clock is behind earlierDurableStamp, a timestamp that the node once told a peer it had saved.
+// IsDirectoryRolledBack reports whether the data directory was replaced with an older copy. earlierDurableStamp is
+// an earlier result of MinStampAfterRestart, as remembered by a peer. Only an older copy can have a saved clock
+// below that timestamp.
 func (c *Clock) IsDirectoryRolledBack(earlierDurableStamp uint64) bool {
 	return earlierDurableStamp > c.oldCeiling
 }
 
-// RemainingStartupDelay returns how long the node must still wait until the current time is past all timestamps that it may
-// have issued before a crash. That normally takes at most a few seconds. A longer gap suggests that the wall clock
-// was set back. RemainingStartupDelay then returns 0, and other nodes coordinate this node's writes instead.
+// RemainingStartupDelay returns how long the node must still wait after a crash, until real time passes the
+// previous run's upper bound on timestamps. The wait is normally at most a few seconds. If it would be longer, the
+// wall clock was probably set back. RemainingStartupDelay then returns 0, and other nodes coordinate this node's
+// writes instead.
 func (c *Clock) RemainingStartupDelay() time.Duration {
 	if d := vclock.StampTime(c.oldCeiling).Sub(c.clusterOrWallTime(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowDiskMargin {
 		return max(d, 0)
@@ -225,8 +227,8 @@ func (c *Clock) NowFromCachedTime(now time.Time) (timestampOrZero uint64) {
 	if stamp := c.outgoingStampAt(now); stamp != 0 {
 		return stamp
 	}
-	// This node's timestamps seem too far ahead, but perhaps only because the caller's time is out of date. Read
-	// the clock and try again.
+	// This node's timestamps seem too far in the future, but the cached time may just be out of date. Try again
+	// with the current time.
 	return c.Now()
 }
 
@@ -238,7 +240,8 @@ func (c *Clock) outgoingStampAt(now time.Time) uint64 {
 	if c.oldCeiling > stamp && vclock.StampTime(c.oldCeiling).After(t) {
 		return 0
 	}
-	// This runs for every message, so call excessSkewAt only if the last timestamp is in the future.
+	// Send no timestamp if it would be too far in the future for peers to accept. The first condition is only a
+	// shortcut, because this code runs for every message.
 	if vclock.StampTime(last).After(t) && c.excessSkewAt(last, wall, t) > 0 {
 		return 0
 	}
@@ -262,8 +265,9 @@ func (c *Clock) Observe(stamp uint64) error {
 	return nil
 }
 
-// ObserveRecord calls Observe with the highest timestamp in a record, including its siblings. If a record from the
-// far future were stored, it could not be overwritten until that time.
+// ObserveRecord advances the clock to the highest timestamp in a record, including its siblings. It returns
+// ClockSkew if that timestamp is too far in the future. Such a record should be refused, because it could not be
+// overwritten until that time.
 func (c *Clock) ObserveRecord(r *replica.Record) error {
 	top := r.Dot.Stamp
 	if r.Causal && !r.Digest {
@@ -321,8 +325,8 @@ func (c *Clock) DiskWaitSince(began time.Time) time.Duration {
 	return min(w.to.Sub(w.from), w.to.Sub(began))
 }
 
-// RecordWriteActivity records that the node is issuing timestamps or accepting writes. Only then does RefreshTimestampCeiling keep
-// saving new upper bounds on timestamps, which spares an idle node the disk writes.
+// RecordWriteActivity records that the node is issuing timestamps or accepting writes. Without such activity,
+// RefreshTimestampCeiling saves nothing, so that an idle clock causes no disk writes.
 func (c *Clock) RecordWriteActivity() {
 	if !c.used.Load() { // load first to avoid cache line contention
 		c.used.Store(true)
@@ -378,8 +382,8 @@ func (c *Clock) RefreshTimestampCeiling() error {
 	return r.err
 }
 
-// raiseCeilingIfAlmostReached saves a higher upper bound on timestamps once the clock has used up half of its margin to the
-// current bound. It does nothing on an idle node.
+// raiseCeilingIfAlmostReached saves a higher upper bound on timestamps if the current bound is near: at most half
+// as far ahead as a new bound would be. It does nothing on an idle node.
 func (c *Clock) raiseCeilingIfAlmostReached() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -436,8 +440,8 @@ func addDurationToTimestamp(stamp uint64, d time.Duration) uint64 {
 }
 
 // Close lowers the saved upper bound on timestamps to the last timestamp in use, so that the next start need not
-// wait for the time to pass the bound. This also undoes a bound that a wrong wall clock has pushed far ahead,
-// unless such a timestamp was actually issued.
+// wait for the time to pass the bound. If a wrong wall clock has pushed the bound far into the future, this
+// corrects it, provided that no timestamp was issued with the wrong time.
 func (c *Clock) Close() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
