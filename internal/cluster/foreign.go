@@ -41,9 +41,9 @@ type seedDiscovery struct {
 	// metMember is set once this node has encountered a member of any cluster. It will not bootstrap a cluster
 	// after that.
 	metMember bool
-	// memberBoots holds the process IDs (transport.Identity.Boot) of the seeds that have sent a message as a member
-	// of some cluster. A seed may join a cluster after connecting to this node, so its handshake alone would not
-	// show that it is a member.
+	// memberBoots is the set of seeds whose messages have shown that they belong to a cluster. Handshakes alone
+	// would miss a seed that joins a cluster after connecting. The key, transport.Identity.Boot, identifies the
+	// seed's process.
 	memberBoots map[uint64]bool
 }
 
@@ -193,15 +193,14 @@ type memberListRequest struct {
 	newestEpoch uint64
 }
 
-// memberListRequests tracks the requests for other clusters' epochs, by peer address. Only the membership loop modifies
-// it.
+// memberListRequests tracks the requests for other clusters' member lists, by peer address. Only the membership
+// loop modifies it.
 type memberListRequests struct {
 	sync.Mutex
 	byAddr map[string]memberListRequest
 }
 
-// statusForAddr reports whether a request for the epoch of the node at addr is pending, and whether a new request may be
-// sent.
+// statusForAddr reports whether a member list request to addr is pending, and whether a new one may be started.
 func (q *memberListRequests) statusForAddr(addr string) (pending, mayAsk bool) {
 	q.Lock()
 	defer q.Unlock()
@@ -247,8 +246,10 @@ func (v *View) isOtherCluster(id *transport.Identity) bool {
 }
 
 // shouldHideClusterID reports whether to leave the cluster ID out of a handshake, so that a node of another cluster
-// accepts the connection. A node that may have lost its disk does this to ask whether it used to be a member there.
-// It implements transport.MuxConfig.Incognito.
+// accepts the connection. It implements transport.MuxConfig.Incognito.
+//
+// A node that has lost its disk may create a new cluster by mistake. Hiding the new ID lets it reach its old
+// cluster and discover the mistake.
 func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	v := m.cluster.View()
 	if !v.isNewSingleNodeCluster() || m.fatal.Load() != nil {
@@ -266,8 +267,10 @@ func (m *membership) isHidingClusterIDFrom(addr string) bool {
 }
 
 // queueInboundConn tells the membership loop about an inbound connection that may reveal members unknown to this
-// node. That is possible if the peer is in another cluster, or if this node has none. It is also possible if this
-// node knows of only one voter, because no other voter would tell it that its member list is outdated.
+// node. That is possible in three cases:
+//   - The peer is in another cluster.
+//   - This node has not joined a cluster.
+//   - This node knows of only one voter, so there is no other voter to report a newer member list.
 func (m *membership) queueInboundConn(c transport.Conn) {
 	id := c.Remote()
 	v := m.cluster.View()
@@ -300,8 +303,8 @@ func (m *membership) requestOtherClusterMembers(now time.Time, addr string) {
 		return
 	}
 	if m.cluster.View() != nil {
-		// An earlier handshake with addr failed because the cluster IDs differ. The next handshake omits this
-		// node's cluster ID, so close the peer to have it redialed without backoff.
+		// An earlier handshake with addr failed because the cluster IDs differ. The next one omits this node's
+		// cluster ID, and can succeed. Closing the Peer resets its backoff, so that it is redialed without delay.
 		m.cluster.mux.Peer(addr).Close()
 	}
 	m.inquiries.set(addr, memberListRequest{pending: true, until: now.Add(inquiryTimeout)})
@@ -326,12 +329,11 @@ func (m *membership) disconnectOtherClusters() {
 	})
 }
 
-// retryMemberListRequests resends and expires this node's requests for other clusters' member lists. The lists
-// show whether the node belonged to one of those clusters before it lost its disk.
+// retryMemberListRequests resends and expires this node's requests for other clusters' member lists. The lists show
+// whether the node belonged to one of those clusters before it lost its disk.
 //
-// Normally a request starts when a member of the other cluster dials this node. But the old members may not know
-// this node's current address. A node that has just created a cluster therefore also asks each seed that belongs to
-// another cluster.
+// If this node is alone in a new cluster, it also starts a request to each seed in another cluster. Waiting to be
+// dialed is not enough, because its former cluster may not know its current address.
 func (m *membership) retryMemberListRequests(now time.Time) {
 	if m.cluster.View().isNewSingleNodeCluster() {
 		for _, addr := range m.seeds.addrs() {
@@ -357,8 +359,8 @@ func (m *membership) retryMemberListRequests(now time.Time) {
 	}
 }
 
-// consumeMemberListReply processes msg if it answers this node's request for another cluster's epoch. If consumed is
-// true, the message must not be passed to the topology agent. An error takes the node out of service.
+// consumeMemberListReply processes msg if it answers this node's request for another cluster's member list. If
+// consumed is true, the caller must not pass msg on to m.agent. An error takes the node out of service.
 func (m *membership) consumeMemberListReply(now time.Time, msg []byte) (consumed bool, err error) {
 	if !m.inquiries.anyPending() {
 		return false, nil
@@ -517,10 +519,9 @@ const (
 	// conflictRecheckAfter is the delay before redialing an address that led to another cluster or to a copy of
 	// this node.
 	conflictRecheckAfter = 5 * time.Second
-	// conflictExpiresAfter is how long this node keeps warning that an address leads to another cluster or to a
-	// copy of this node. It counts from the last handshake that showed the conflict. The warning ends sooner if the
-	// peer identifies itself as another node of this cluster. A handshake without a cluster ID does not end it,
-	// because peers sometimes omit that ID.
+	// conflictExpiresAfter is how long the warning about a peerIdentityConflict lasts after the last handshake that
+	// showed the conflict. The warning ends sooner if the peer identifies itself as another node of this
+	// cluster. A handshake without a cluster ID proves nothing, because peers sometimes omit the ID.
 	conflictExpiresAfter = 30 * time.Second
 )
 
@@ -585,7 +586,7 @@ func (c *Cluster) SetupProblems() (faults []condition.Condition) {
 			"this node's options fit the cluster", advice).WithLevel(slog.LevelError))
 	}
 	if c.Ready() {
-		// While the node is not ready, NotReadyError reports the seed and handshake problems instead.
+		// Report seed and handshake problems only on a ready node. Until then, NotReadyError reports them.
 		faults = append(faults, c.members.seeds.dnsProblems()...)
 		if c.members.reported.seedsGone.Load() {
 			advice := wording.Errorf("no seed of this node leads to a member (%s), "+

@@ -52,8 +52,8 @@ type Health struct {
 	connectedAt atomic.Int64
 	// silent is set when a health probe times out, and cleared when the member next answers a read quickly.
 	silent atomic.Bool
-	// stalled is set when a read from the member is very slow, which may mean that its disk is slow. hasSlowDisk
-	// clears the flag unless the member confirms the suspicion by reporting a slow WAL.
+	// stalled is set when a read from the member is very slow, which suggests a slow disk. The next call of
+	// hasSlowDisk drops that suspicion if the member reports a healthy WAL.
 	stalled atomic.Bool
 	// stalledAt is the time of the last very slow read, in Unix nanoseconds. It is reset to 0 after
 	// stallPenaltyDuration.
@@ -97,8 +97,9 @@ func (n *Node) RecordReadLatency(now time.Time, took time.Duration) {
 	h.latency.Store(mean + int64(float64(int64(took)-mean)*since/(since+float64(latencyWindow))))
 }
 
-// RecordScanLatency records the latency of a scan request. A slow scan counts as a stalled read. Scans do not affect the
-// average read latency, because their duration depends on the number of keys.
+// RecordScanLatency records the latency of a scan request. A very slow scan makes reads avoid the member, as a very
+// slow read does. Scans do not affect the average read latency, because their duration depends on the number of
+// keys.
 func (n *Node) RecordScanLatency(now time.Time, scanLatency time.Duration) {
 	if scanLatency-n.RoundTrip() >= HedgeAfter {
 		n.Health.recordReadStall(now)
@@ -176,7 +177,8 @@ func (c *Cluster) IsHung(ctx context.Context, n *Node) bool {
 	}
 	_, err := run.Wait(ctx, p.sent.Add(wait), p.done)
 	if ctx.Err() != nil {
-		// The caller's operation will fail anyway, because its context is done.
+		// The caller has given up, so do not mark the member as hung. The caller's operation fails whatever the
+		// result.
 		return false
 	}
 	h.mu.Lock()

@@ -24,7 +24,8 @@ type View struct {
 	AnyFull   bool
 	FullSince time.Time
 	// AnyBeforeWatermarks is set if a member was last seen running version 0.6.0 or older. Those versions do not
-	// exchange expiry watermarks, which tell peers up to what time TTLs have expired.
+	// exchange expiry watermarks. A watermark is a time, and tells peers to treat all values that expire by then as
+	// expired.
 	AnyBeforeWatermarks bool
 	// Groups returns this node's partitions, grouped by their owners. The result is computed once per epoch and
 	// must not be modified.
@@ -50,15 +51,15 @@ type Node struct {
 	SameZone  bool            // the member is in this node's data centre and zone
 	Dead      bool            // the failure detector has declared the member dead
 	OffLimits bool            // the member is in another data centre, and this node is restricted to its own
-	Degraded  bool            // the member reports a slow WAL
-	Full      bool            // the member reports that its volume is too full for values
-	SlowSyncs bool            // the member reports slow disk syncs, even without write load
+	Degraded  bool            // the member reports that writes to its WAL are slow
+	Full      bool            // the member reports that it lacks the disk space to accept new values
+	SlowSyncs bool            // the member reports slow disk syncs, which it can detect even when idle
 	Health    *Health         // shared by all views
 
 	// trafficOffset is added to Peer's byte counters, so that the member's totals carry over when Peer is replaced.
 	trafficOffset Traffic
-	// leftEarlier is set if the previous View knew that the member had announced its shutdown. It preserves that
-	// fact when the member gets a new Peer.
+	// leftEarlier is set if the member had already announced its shutdown when this View was built. Peer records
+	// the announcement too, but Peer may be replaced between views.
 	leftEarlier bool
 }
 
@@ -146,8 +147,8 @@ func (v *View) Owners(partition int) (uids []uint64) {
 	return uids
 }
 
-// QuorumGroups returns the groups of owners in which calls may need a majority: all the owners and, if they span several
-// data centres, the owners in each centre.
+// QuorumGroups returns each set of owners from which a call may need a majority. The first set has all the owners.
+// If they span several data centres, one set per centre follows.
 func (v *View) QuorumGroups(owners []int32) (ownerGroups [][]int32) {
 	all := [][]int32{owners}
 	for _, i := range owners {

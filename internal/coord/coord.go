@@ -18,7 +18,8 @@ import (
 )
 
 const (
-	// MaxInFlight limits the reads, and the writes, that one node coordinates at a time.
+	// MaxInFlight is the maximum number of reads that one node coordinates at a time. Writes have a separate limit
+	// of the same size.
 	MaxInFlight = 1 << 14
 	// MaxAttempts limits how often one call is sent, including retries with a new timestamp, retries in a newer
 	// epoch, and rereads.

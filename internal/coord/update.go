@@ -92,14 +92,14 @@ type strongUpdate struct {
 	write Write            // the write that the Update function last returned
 	abort error            // the error that the Update function last returned
 
-	added strongMutation // the items that a Redis script has added to a counter, set or map
+	added strongMutation // tracks what a Redis script has added to the key's CRDT, across attempts
 
 	// earlierWrites lists the writes that were sent before the Update function last ran. Only assertions use it.
 	earlierWrites []*vclock.Set
 }
 
-// updateStrong performs a linearizable Update. change runs between the prepare and the accept, and runs again only
-// if the key has changed.
+// updateStrong performs a linearizable Update. It calls the change function between the Paxos prepare and accept
+// phases. A retry calls the function again only if the key has changed since the previous call.
 func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateFunc) (UpdateResult, error) {
 	if !c.life.Calls.TryEnter() {
 		return UpdateResult{}, errs.Closed
@@ -248,7 +248,8 @@ func cloneValues(set vclock.Set) vclock.Set {
 // A Step holds the extra settings of an Update that runs a Redis command or script. Such an Update differs from
 // others in three ways:
 //   - It does not return the value that it wrote.
-//   - It uses Paxos under every conflict resolver, and fails with ErrNoBallot if it cannot.
+//   - It always uses Paxos, whichever conflict resolver is configured. If Paxos cannot be used, it fails with
+//     ErrNoBallot.
 //   - Deleting a key that was not found still writes a tombstone, because an owner that was not asked may have a
 //     value.
 type Step struct {
@@ -260,16 +261,15 @@ type Step struct {
 	// Simple promises that the Update function neither blocks nor modifies its input. The function can then run
 	// without a timeout, and without a private copy of the value.
 	Simple bool
-	// SetChange may be set by the Update function. The new value is then computed by applying this change, and the
+	// SetChange lets the Update function describe its result as a mutation of a CRDT set. If it is not nil, the
 	// value that the function returned is ignored.
 	SetChange *SetChange
 }
 
-// A SetChange describes how a Redis command changes a CRDT set, so that the change can be applied without decoding
-// the set. It holds the encoded set that the command's Update function received, and the mutation to apply. The
-// Update function must have checked that:
+// A SetChange is a Redis command's mutation of a CRDT set, in a form that can be applied without decoding. The Set
+// field is the encoded value that the command's Update function received. That function must have checked that:
 //   - the mutation is valid,
-//   - the set's timestamps cannot overflow, and
+//   - the write timestamps stored in the CRDT cannot overflow, and
 //   - the result is neither empty nor too large.
 type SetChange struct {
 	Set      crdt.EncodedSet
@@ -282,9 +282,10 @@ var ErrNoBallot = fmt.Errorf("%w: the update would take no ballot", errs.Invalid
 
 type redisContextKey struct{}
 
-// ForRedis returns a context that makes DB.MutateAndGet check types as Redis does: an empty value causes a
-// wrong-type error, instead of counting as an absent key. It exists for version 0.3.0 of the Redis server in
-// contrib/resp. Newer code uses package bridge.
+// ForRedis returns a context that makes DB.MutateAndGet check types as Redis does. A zero-length value normally
+// counts as an absent key. To Redis it is a string, so mutating it causes a wrong-type error.
+//
+// ForRedis exists for version 0.3.0 of the Redis server in contrib/resp. Newer code uses package bridge.
 func ForRedis(ctx context.Context) context.Context {
 	return context.WithValue(ctx, redisContextKey{}, true)
 }

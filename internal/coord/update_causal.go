@@ -27,7 +27,7 @@ type UpdateFuncError struct {
 	Unknown bool
 }
 
-// Error returns the function's error message, with a note if the outcome is unknown.
+// Error returns the message of e.Err, with a note if the Update's outcome is unknown.
 func (e UpdateFuncError) Error() string {
 	if !e.Unknown {
 		return e.Err.Error()
@@ -35,7 +35,7 @@ func (e UpdateFuncError) Error() string {
 	return fmt.Sprintf("%v; what Update wrote before it ran again was not taken back; outcome: unknown", e.Err)
 }
 
-// Unwrap returns the error of the function.
+// Unwrap returns e.Err.
 func (e UpdateFuncError) Unwrap() error { return e.Err }
 
 // A causalUpdate is the state that a causal Update keeps between attempts.
@@ -154,10 +154,11 @@ func (c *Coordinator) probeFirstOwner(key string) {
 	}
 }
 
-// ReadBeforeWrite reads the record on which a read-modify-write builds. It first tries the node's default read
-// level, so that the write sees what a read would. If that fails or is slow, it falls back to the write's own
-// consistency level, so that the read needs no more owners than the write. It fails on a node that has reached no
-// majority since it started.
+// ReadBeforeWrite performs the read of a read-modify-write. It first tries the node's default read level, to see
+// what an ordinary read would. If that fails or is slow, it falls back to the write's consistency level, which
+// needs no more owners than the write itself.
+//
+// It fails if the node has been cut off from the majority of the cluster ever since it started.
 func (c *Coordinator) ReadBeforeWrite(ctx context.Context, key string, o *Options) (replica.Record, error) {
 	if c.cluster.IsStrandedWithoutMajority() {
 		return replica.Record{}, c.cluster.NotReadyError()
@@ -204,8 +205,8 @@ func (c *Coordinator) timeoutForReadBeforeWrite(ctx context.Context, key string)
 }
 
 // siblingsForUpdateFunc returns the siblings to pass to the Update function. A retry must not apply the change
-// twice, so it gets the values that the previous attempt overwrote, in place of that attempt's result. It gets
-// those old values even if another writer has overwritten them too, because that cannot be detected.
+// twice, so the previous attempt's result is replaced by the values that it overwrote. Another writer may have
+// overwritten the same values. That cannot be detected, so they are included regardless.
 func (u *causalUpdate) siblingsForUpdateFunc() (vclock.Set, error) {
 	set, err := u.held.Set()
 	if !u.stored.IsZero() {
@@ -260,8 +261,8 @@ func (u *causalUpdate) write(ctx context.Context, seenByUpdate vclock.Set, w *Wr
 	return wrote, nil
 }
 
-// toUpdateError converts the error of one step to the Update's error. The outcome is unknown if an earlier attempt was
-// stored.
+// toUpdateError converts err to the error that Update returns. If an earlier attempt has already stored a write,
+// the error reports an unknown outcome.
 func (u *causalUpdate) toUpdateError(err error) error {
 	err = withOpName(OpUpdate, err)
 	if u.stored.IsZero() {

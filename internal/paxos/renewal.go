@@ -8,9 +8,11 @@ import (
 // FingerprintOfRecord returns a short identifier by which two owners can check that they hold the same record for a key.
 func FingerprintOfRecord(r *replica.Record) vclock.Dot { return readResultFingerprint(r, 0) }
 
-// MayOpenBallotExtendTTL reports whether an unfinished Paxos ballot could still extend the TTL of the expired
-// record r (rule: read-expiry). That is possible if the proposer read r before the expiry. sweepCount is the result
-// of PromiseSweepCount, and horizon is the tombstone GC horizon. The caller must load both before reading r.
+// MayOpenBallotExtendTTL reports whether an unfinished Paxos ballot could still revive the expired record r
+// (rule: read-expiry). A proposer that read r before it expired may be about to extend its TTL.
+//
+// Before reading r, the caller must load horizon, the tombstone GC horizon, and get sweepCount from
+// PromiseSweepCount. The count reveals whether any promises have been discarded since.
 func (a *Acceptor) MayOpenBallotExtendTTL(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
 	first, mu := a.lockShard(token)
 	e := first.find(string(key))
@@ -24,8 +26,8 @@ func (a *Acceptor) MayOpenBallotExtendTTL(sweepCount, token uint64, key []byte, 
 	// range promise. In the opposite order, both loads could miss the ballot.
 	rangePromise := a.PromisedBallotForRange(token)
 	if !HasValueProposedByPaxos(r) {
-		// The range promise may also stand for promises that the partition's previous owners made. If Paxos did not
-		// write r, only the promises that this owner has forgotten count, so cap the ballot at their upper bound.
+		// A range promise stands for the promises that this owner has forgotten, and for those of the partition's
+		// previous owners. Paxos did not write r, so consider only the forgotten promises.
 		rangePromise = min(rangePromise, a.MaxLostPromise())
 	}
 	return !isRangePromiseObsolete(rangePromise, r, horizon) || sweepCount != a.sweepCount.Load()

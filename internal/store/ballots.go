@@ -39,8 +39,8 @@ type PaxosPromises struct {
 	// everPromised is set if this node may ever have promised a Paxos ballot. While it is false, a crash cannot
 	// have lost any promise, and reads need not guard against forgotten proposals.
 	everPromised atomic.Bool
-	// restarted is set if the node was already a member of a multi-node cluster with Paxos when this process
-	// started. The node has then forgotten which writes it accepted or rejected before the restart.
+	// restarted is set if this process started as a member of a multi-node cluster that supports Paxos. The node no
+	// longer remembers how it answered the writes that arrived before the restart.
 	restarted atomic.Bool
 	sweeps    atomic.Uint64
 }
@@ -77,12 +77,13 @@ func (b *PaxosPromises) restorePromisesAfterRestart() {
 	}
 }
 
-// RecordProcessStart tells the Paxos acceptor when this process started. The acceptor has no memory of the writes
-// that arrived before then. Call it once the local clock has been checked against other members.
+// RecordProcessStart tells the Paxos acceptor when this process started. The acceptor needs this time as a cutoff,
+// because it does not remember which earlier writes it has seen. Call RecordProcessStart once the local clock has
+// been checked against other members.
 //
-// Until this call, the acceptor uses an estimate of when the previous process exited (Clock.PreviousRunEnd). The
-// estimate can be far too late, because it comes from a timestamp limit that the clock saves in advance. It can
-// also be too early, if an idle node accepted a write just before crashing.
+// Until then, the cutoff is only an estimate (Clock.PreviousRunEnd). The estimate can be far later than necessary,
+// because it comes from a timestamp limit that the clock saves in advance. It can also miss a write that an idle
+// node accepted just before crashing.
 func (b *PaxosPromises) RecordProcessStart(uptime time.Duration) {
 	if !b.restarted.Load() {
 		return
@@ -139,10 +140,10 @@ func (b *PaxosPromises) makePromiseDurableLocked(ctx context.Context, ballot uin
 // raiseRangePromisesLocked promises a Paxos ballot for every key in the partitions. This covers promises that the
 // node has lost, or that former owners made. Store.changing must be held.
 //
-// Set mayHaveSkippedOwner if another owner may hold an accepted proposal that this node has never seen. That can
-// happen in two cases:
-//   - This node may have recovered its data without reading from every other owner.
-//   - An old owner was lost during a move, after another new owner had copied from it but before this node had.
+// Set mayHaveSkippedOwner if this node could have missed a proposal that another owner accepted. There are two such
+// cases:
+//   - This node recovered its data, possibly without reading from every other owner.
+//   - An old owner was lost during a move. Another new owner had already copied its data, but this node had not.
 //
 // The node then assumes, as it does after a crash, that unknown proposals up to ballot can still take effect.
 func (b *PaxosPromises) raiseRangePromisesLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
@@ -167,8 +168,9 @@ func (b *PaxosPromises) raiseRangePromisesLocked(partitions ring.Set, ballot uin
 func (b *PaxosPromises) AdmitPrepare(epoch, token, ballot uint64) (status replica.Status, higher uint64) {
 	s := b.store
 	if s.installingEpoch.Load() {
-		// Reject the request while a new epoch is being installed. This check must precede s.Place below, or the
-		// ballot could be promised under the old partition assignment.
+		// Reject the request while a new epoch is being installed. Check this before loading the current epoch
+		// below. Otherwise the installation could finish in between, and the ballot would be promised under the old
+		// epoch.
 		return replica.Stale, 0
 	}
 	place := s.Place()
@@ -184,8 +186,7 @@ func (b *PaxosPromises) AdmitPrepare(epoch, token, ballot uint64) (status replic
 		return replica.Superseded, s.Horizons.ForPartition(p).Promised
 	case ballot <= s.Clock.PreviousRunCeiling() && place.Alone():
 		// Reject a ballot from before the restart, because this node may have forgotten a higher promise. The
-		// closed timestamp, checked above, normally rejects old ballots. On an empty single node, however,
-		// tombstone GC does not run, so the closed timestamp never advances.
+		// previous case is not enough: it relies on tombstone GC, which does not run on an empty single node.
 		return replica.Superseded, s.Clock.PreviousRunCeiling()
 	}
 	return replica.OK, 0
@@ -212,9 +213,9 @@ func (b *PaxosPromises) MustWaitForClock(token, stamp uint64) bool {
 	return !b.AllPromisesBelow(stamp) && stamp <= b.PromisedBallotForRange(token) && b.store.Clock.TimestampAtNowPlus(time.Millisecond) < b.PromisedBallotForRange(token)
 }
 
-// acceptOrRejectWrite decides how this replica answers a client write that it has just stored. A zero result means
-// accept. Any other result means reject, and identifies the newer write or the higher Paxos promise that is the
-// reason.
+// acceptOrRejectWrite returns this replica's vote on a client write. The write is already stored, so the vote only
+// determines the reply to the coordinator. A zero result accepts the write. Any other result rejects it, and
+// identifies the newer write or higher Paxos promise that takes precedence.
 //
 // A causal write made without Paxos is always accepted. Later reads detect any conflict between it and a Paxos
 // round.
@@ -225,11 +226,11 @@ func (b *PaxosPromises) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// overwriteToReportToReader decides whether to warn a reader that the write d, which it is repairing, has already been
-// overwritten on this node. The parameter newer identifies the overwriting write, or is zero. A warning is needed
-// only if d's coordinator may still retry d. The result is the overwriting write's dot, or zero for no warning.
+// overwriteToReportToReader decides how to answer a read repair of the write d. If d has been overwritten on this
+// node, newer identifies the overwriting write. That dot is returned if d's coordinator may still retry d, and zero
+// otherwise. A nonzero result tells the reader not to count this node towards the repair.
 //
-// Without the warning, an overwritten value could come back (rule: read-once):
+// Without this check, an overwritten value could come back (rule: read-once):
 //  1. One read returns d's value, and a second read returns the newer value.
 //  2. The original request to write d reaches this node late, and is rejected.
 //  3. The coordinator retries d with a higher timestamp, and a third read returns d's value again.
@@ -245,9 +246,9 @@ func (b *PaxosPromises) overwriteToReportToReader(token uint64, d, newer vclock.
 	return newer
 }
 
-// A periodic sweep discards obsolete Paxos promises. To check a promise, it may have to read the key from disk. A
-// promise that has lasted for youngPromiseAge usually lasts until the next tombstone GC, so only one sweep in
-// fullSweepEvery reads the disk for it. While the promise table is over half full, every sweep does.
+// These constants limit the disk reads of the periodic sweep that discards obsolete Paxos promises. A promise older
+// than youngPromiseAge is unlikely to become obsolete before the next tombstone GC. Its key is therefore read from
+// disk only once every fullSweepEvery sweeps, unless the promise table is over half full.
 const (
 	youngPromiseAge = time.Second
 	fullSweepEvery  = 32
@@ -305,7 +306,8 @@ func (b *PaxosPromises) prefetchPromisedKeys(promises []paxos.Promise) {
 	b.store.Prefetch(tokens...)
 }
 
-// isPromiseObsolete reports whether the promise of a key is known to be obsolete, or concerns a partition that has moved away.
+// isPromiseObsolete reports whether the Paxos promise p is known to be unneeded: the key's record or the
+// tombstone GC horizon covers p's ballot, or the key's partition has moved away.
 func (b *PaxosPromises) isPromiseObsolete(p paxos.Promise, key []byte, mayReadDisk bool) bool {
 	if place := b.store.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
 		return true
@@ -332,13 +334,15 @@ func (b *PaxosPromises) localRecordSatisfies(key []byte, mayReadDisk bool, condi
 // blocksTombstoneGC reports whether an unfinished Paxos ballot prevents advancing the partitions' tombstone GC
 // horizon (rule: missed-record). It may block on the disk.
 //
-// Reads treat a record at or below the horizon as final, so advancing too early is unsafe:
+// Reads treat a record at or below the horizon as final. It is therefore unsafe to advance the horizon past a
+// record that an unfinished ballot can still overwrite:
 //  1. A proposer gets this node's promise, and reads a key.
-//  2. A record for the key arrives. Only the promise tells reads that the proposer may overwrite it.
+//  2. A new record for the key arrives. The promise is the only evidence that the proposer may overwrite it.
 //  3. The horizon advances past the record's timestamp, and a crash loses the promise.
 //  4. A read treats the record as final, although the proposer may still overwrite it.
 //
-// GC is only delayed. A later round may choose a horizon above the ballot, which stops the proposer from writing.
+// GC is only delayed. A later round may advance the horizon past the ballot too, which is safe because the proposer
+// can then no longer write.
 func (b *PaxosPromises) blocksTombstoneGC(partitions ring.Set, horizon uint64) bool {
 	s := b.store
 	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.ForPartition(p).Recorded < horizon })

@@ -10,12 +10,12 @@ import (
 )
 
 // A JoinFence blocks reads and writes while a node joins an empty cluster (rule: empty-join). Such a join copies no
-// data, so the cluster must stay empty until the join ends. A member raises its fence when it votes for the join.
-// It lowers the fence only when it learns the outcome, because other members may already be writing to the new
-// owners. Only one goroutine may raise and lower the fence.
+// data, so the cluster must stay empty until the join ends. A member raises its fence when it votes for the join,
+// and keeps it raised until it learns the outcome. Lowering it earlier is unsafe: the join may have succeeded, and
+// other members may already be writing to the new owners. Only one goroutine may raise and lower the fence.
 //
-// Invariant: if BlockRequestsIfEmpty races with a write, either it sees hasData or the write sees raised. Each side sets its
-// own flag before it reads the other flag.
+// Invariant: if BlockRequestsIfEmpty races with a write, at least one notices the other. The write sets f.hasData
+// and then reads f.raised, and BlockRequestsIfEmpty sets f.raised and then reads f.hasData.
 type JoinFence struct {
 	hasData, raised atomic.Bool
 	waiting         atomic.Int32 // number of goroutines in AwaitUnblocked
@@ -38,7 +38,8 @@ func (f *JoinFence) admitWrite() (allowed bool) {
 	return !f.raised.Load()
 }
 
-// MarkHasData records that this node holds data, so that it never agrees to a join that assumes an empty cluster.
+// MarkHasData records that this node holds data. From then on, it refuses to let a new node join without copying
+// data.
 func (f *JoinFence) MarkHasData() { f.hasData.Store(true) }
 
 // IsBlockingRequests reports whether reads and writes are blocked for a join.
@@ -48,8 +49,8 @@ func (f *JoinFence) IsBlockingRequests() bool { return f.raised.Load() }
 // whether the node has data.
 func (f *JoinFence) BlockRequestsIfEmpty() (hasData bool) {
 	if f.hasData.Load() {
-		// There is no need to raise the fence. This node has data, so it will vote against a join that requires an
-		// empty cluster.
+		// There is no need to block requests. This node has data, so it will vote against letting the new node join
+		// without copying any.
 		return true
 	}
 	if !f.raised.Load() {
@@ -67,7 +68,7 @@ func (f *JoinFence) UnblockRequests() {
 	}
 }
 
-// AwaitUnblocked waits until no join blocks reads and writes.
+// AwaitUnblocked waits until the fence allows reads and writes.
 func (f *JoinFence) AwaitUnblocked(ctx context.Context, deadline time.Time) (err error) {
 	if f.IsBlockingRequests() {
 		f.waiting.Add(1)

@@ -15,8 +15,9 @@ import (
 // This file checks the invariants of tombstone GC under the build tag "invariants". It also defines
 // clusterWriteHistory, which records which node has which write. The checks in moves_checks.go use it too.
 
-// assertTimestampsOrdered asserts that partition p purges tombstones only up to its GC horizon, and rejects new
-// writes at least up to that horizon. Otherwise a late write could resurrect a key whose tombstone has been purged.
+// assertTimestampsOrdered asserts that, for partition p, purge limit <= GC horizon <= closed timestamp. In other
+// words, a tombstone is purged only once older writes are rejected. Otherwise a late write could resurrect the
+// deleted key.
 func (t *horizonTable) assertTimestampsOrdered(p int) {
 	purgeable := t.purgeable[p].Load()
 	recorded := t.gcHorizons[p].Load()
@@ -27,8 +28,8 @@ func (t *horizonTable) assertTimestampsOrdered(p int) {
 	}
 }
 
-// assertAbovePurgeHorizon asserts that no client write in w is older than the tombstones that may have been purged,
-// and adds w to the simulation's write history. It guards against this sequence:
+// assertAbovePurgeHorizon asserts that every client write in w is newer than the timestamp up to which tombstones
+// may be purged. It also adds w to the simulation's write history. The assertion guards against this sequence:
 //
 //  1. A put is delayed on its way to owner A.
 //  2. The key is deleted, and A later purges the tombstone.
@@ -112,14 +113,14 @@ type clusterWriteHistory struct {
 
 // A nodeWriteHistory records which writes one data directory has, for the invariant checks of simulation tests.
 type nodeWriteHistory struct {
-	store *Store // the Store that opened the directory last
+	store *Store // the Store that most recently opened the node's data directory
 	// writes holds the client writes that this process has stored and that are still above the GC horizon.
 	writes []loggedWrite
-	// seen holds, for each token, an upper bound on the dots of all writes that the node has ever stored. It
-	// ignores records that were streamed as whole table blocks. Those lie below the tombstone GC horizon, where
-	// nothing is checked.
+	// seen maps each token to an upper bound on the dots that the node has ever stored. Records streamed in bulk,
+	// as table blocks, are not tracked. They lie below the tombstone GC horizon, where nothing is checked.
 	seen map[uint64]vclock.Dot
-	// received holds the partitions that the node has streamed completely and has stored ever since.
+	// received is the set of partitions that the node has fully copied from other nodes, and has not given up
+	// since.
 	received map[int]bool
 }
 

@@ -53,7 +53,8 @@ func OpenOffline(life *run.Lifecycle, cfg Config, dir string) (_ *OfflineStore, 
 	return &OfflineStore{s}, nil
 }
 
-// Close closes the engine without updating any system keys.
+// Close closes the engine. Unlike Store.Close, it does not record a clean shutdown or change any other node
+// metadata.
 func (s *OfflineStore) Close() error { return s.Store.tree.Close() }
 
 // Describe returns a summary of the directory, reading the backup's metadata file from fsys. It also flushes the
@@ -66,7 +67,7 @@ func (s *OfflineStore) Describe(fsys vfs.FS) (*DirSummary, error) {
 	return c, s.Store.tree.Flush()
 }
 
-// Format returns the directory's format version. No membership epoch saved in the directory needs a newer version.
+// Format returns the directory's format version, which is high enough for every membership epoch saved there.
 func (s *OfflineStore) Format() (formatVersion int) { return s.Store.tree.Format() }
 
 // ClockUpperBound returns an upper bound on all timestamps that the node has used, whether for writes, Paxos
@@ -159,8 +160,8 @@ func (l *RestoreProgress) setPending(pending ring.Set) {
 	}
 }
 
-// beginLoading marks the partitions that this node must load from the backup in a restored cluster. It returns the
-// system key updates to save with the node's first epoch.
+// beginLoading records which partitions this node must load from the backup, if its cluster was created by a
+// restore. It returns metadata updates, which the caller must save together with the node's first epoch.
 //
 // Only the initial members load anything. Nodes that join later own no partitions yet, and replacements of lost
 // nodes recover from their peers.
@@ -199,8 +200,9 @@ func (l *RestoreProgress) resumeLoading(place *Place) error {
 	return s.Keys.setOrDeferIfDiskFull(SystemKeyUpdate{keyLoading, place.Ring.NewSet()})
 }
 
-// LoadPartitions stores the records that the fill callback adds, and then marks the partitions that it returns as restored.
-// After a crash between the two steps they are loaded again, which is harmless. Ingest may be called concurrently.
+// LoadPartitions stores the records that the fill callback adds, and then marks the partitions that fill returns as
+// restored. After a crash between the two steps, the partitions are loaded again, which is harmless. LoadPartitions
+// may be called concurrently.
 func (l *RestoreProgress) LoadPartitions(fill func(*lsm.Intake) (ring.Set, error)) error {
 	s := l.store
 	var loaded ring.Set

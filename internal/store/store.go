@@ -82,14 +82,15 @@ type Store struct {
 	// noSpaceAt is when a write last failed for lack of space although the disk reported free bytes, as when a
 	// quota is reached.
 	noSpaceAt atomic.Pointer[time.Time]
-	// walActiveAt is used to detect a hung disk under an asynchronous sync policy. Whenever the WAL completes a
-	// client write, it is set to that write's start time, in Unix nanoseconds.
+	// walActiveAt is the start time of the last client write that the WAL has completed, in Unix nanoseconds. A
+	// recent time shows that the disk is not hung. It is maintained only under an asynchronous sync policy.
 	walActiveAt   atomic.Int64
 	expiredBefore atomic.Int64 // the engine may discard values that expired before this time, in Unix milliseconds
 	// installingEpoch is set while a new epoch is being installed.
 	installingEpoch atomic.Bool
-	// barrier tracks the writes that have been validated but not yet submitted to the WAL. Code that changes the
-	// state that they were validated against must drain it.
+	// barrier tracks the writes that have been validated but not yet submitted to the WAL. Validation depends on
+	// state such as the epoch and the GC horizons, so any change to that state must wait for these writes with
+	// barrier.Drain.
 	barrier run.Barrier
 	// changing serializes changes to the current epoch and to the tombstone GC horizons. It is held while they are
 	// synced to disk.

@@ -19,10 +19,10 @@ const MaxSteps = 1024
 // It caps the preallocation of WatchUpdate.States.
 const TypicalStatesPerReply = 5000
 
-// A WatchCommand is a client's command for one watch: begin it, end it, or (if neither flag is set) send its next
-// update. The node answers every command except "end" with one WatchUpdate. The encoding is:
+// A WatchCommand is a client's command to begin or end one watch. If neither Begin nor End is set, it asks for the
+// watch's next update. The node answers every command except End with one WatchUpdate. The encoding is:
 //
-//	watch | flags 1 | level 1 and key (only if Begin is set)
+//	watch ID | flags (1 byte) | if Begin is set: level (1 byte) and key
 type WatchCommand struct {
 	Watch      uint64
 	Begin, End bool
@@ -33,7 +33,7 @@ type WatchCommand struct {
 
 // A WatchUpdate carries the changes for one watch, and is the wire form of watch.Update. The encoding is:
 //
-//	watch | flags 1 | as of, zigzag | error | count | (hash | deadline | item)*
+//	watch ID | flags (1 byte) | AsOf (zigzag varint) | Err | len(States) | for each state: Hash, Deadline, Item
 type WatchUpdate struct {
 	Watch uint64
 	// Whole is true if States is part of a snapshot of all watched keys, and not a list of changes.
@@ -41,7 +41,7 @@ type WatchUpdate struct {
 	// More is true if the update did not fit into one reply, and continues in the next WatchUpdate. Only the last
 	// part sets CaughtUp, Stale and AsOf.
 	More bool
-	// CaughtUp is true if the states reflect all writes that were acknowledged before AsOf.
+	// CaughtUp is true if, with this update, the watch reflects all writes that were acknowledged before AsOf.
 	CaughtUp bool
 	// Stale is true if the node cannot confirm that the watch is up to date.
 	Stale bool

@@ -8,21 +8,20 @@ import (
 )
 
 // An ownershipInterval is a run of epochs during which a partition's owners stay the same. The epochs in which the
-// partition is being rebalanced form a separate interval, which belongs to the old owners. coverage.go describes
-// the model.
+// partition is being moved form a separate interval, in which the old owners still count as the owners. coverage.go
+// describes the model.
 type ownershipInterval struct {
-	// The interval consists of the epochs in [first, next). If it has not ended yet, next is infinite (the constant
-	// never).
+	// The interval consists of the epochs in [first, next). If it has not ended yet, next == never.
 	first, next uint64
-	// epoch is the topology of one of the interval's epochs.
+	// epoch is any one of the interval's epochs. They all give the partition the same owners.
 	epoch *topology.Epoch
-	// began is when the interval started: the earliest time at which an archived log shows a node in this interval
-	// or a later one.
+	// began is when the interval started: the earliest time at which any node reached the interval's first epoch or
+	// a later one, according to the archived logs.
 	began int64
 	// followsPrevious is set if this set of owners is known to have taken over directly from the previous one.
 	// Otherwise the archive may have missed a change of owners in between.
 	followsPrevious bool
-	// forced is set if an owner was expelled by force, so that the cluster may discard acknowledged writes.
+	// forced is set if an owner was expelled by force. The cluster may have lost acknowledged writes as a result.
 	forced bool
 }
 
@@ -73,15 +72,15 @@ func (c *partitionSetCoverage) spansOfDefiniteOwnership(intervalIndex int, assum
 		times = spanBetween(t.began, later[0].began-1)
 	}
 
-	// During a partition move, require the new owners' logs to show that they had not taken over yet. The old
-	// owners may learn of the takeover late:
+	// During a partition move, keep only the times at which the new owners' logs show the move still running. The
+	// old owners' logs are not enough, because the old owners may learn late that the move has ended:
 	//
 	//   1. The partition moves from A, B and C to A, D and E.
 	//   2. At time 30 D and E learn that the move has ended, and acknowledge a write. Their logs are not uploaded.
 	//   3. A, B and C learn it at 50. Their logs seem complete until then, but lack the write.
 	//
-	// TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt reproduces this, and TestAMoveIsCoveredOnlyWhileEachCentreWasInIt
-	// the same for the owners of one data centre.
+	// TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt reproduces this. TestAMoveIsCoveredOnlyWhileEachCentreWasInIt
+	// reproduces it for the owners in one data centre.
 	mayHaveMoved := t.epoch.Moving(c.partition) && !c.wasMoveAborted(t, later)
 	if mayHaveMoved || unknownFollows {
 		times = intersection(times, c.spansBeforeNewOwnersTookOver(t, assumed))
@@ -125,7 +124,7 @@ func (c *partitionSetCoverage) wasMoveAborted(t *ownershipInterval, later []owne
 	return false
 }
 
-// ownerUIDs returns the sorted UIDs of these partitions' owners in r, which is one of e's rings.
+// ownerUIDs returns the sorted UIDs of the owners of c.partition in r, which is e's current or target ring.
 func (c *partitionSetCoverage) ownerUIDs(e *topology.Epoch, r *ring.Ring) (uids []uint64) {
 	for _, owner := range r.Owners(c.partition) {
 		uids = append(uids, e.Members[owner].UID)

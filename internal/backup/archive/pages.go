@@ -175,8 +175,8 @@ func (p *pageReader) decodeCurrentPage() (err error) {
 	return nil
 }
 
-// maybeFreeBuffers frees the read buffers once all fetched pages have been used. It keeps the decoded records. This
-// halves the memory for merging thousands of log segments, which are fetched one page at a time.
+// maybeFreeBuffers frees the read buffers if the current page is the last one fetched so far. It keeps the decoded
+// records. This halves the memory for merging thousands of log segments, where each fetch returns a single page.
 func (p *pageReader) maybeFreeBuffers() {
 	if len(p.window.entries) == 0 {
 		p.window.data = nil
@@ -187,8 +187,8 @@ func (p *pageReader) maybeFreeBuffers() {
 
 func (p *pageReader) corruptionError() error { return newBadObjectError(p.window.name, isDamaged) }
 
-// decodePage splits a page into its table blocks and records. The parameter memory is a buffer for the decompressed
-// records.
+// decodePage returns the two sections of a page: whole table blocks, which only base backups have, and individual
+// records. It decompresses the records into the buffer given as its second argument.
 func decodePage(page, memory []byte) (blocks, records []byte, ok bool) {
 	if len(page) < 4 || uint64(binary.LittleEndian.Uint32(page)) > uint64(len(page)-4) {
 		return nil, nil, false

@@ -8,11 +8,12 @@
 //	Restorer    choosing and loading a new cluster's data       restorer.go, load.go
 //
 // An audit lists the bucket to find out whether the node is caught up, that is, whether all its data is archived up
-// to its newest log segment. Only the logs of caught-up owners count towards the read quorum that makes a time
-// restorable.
+// to its newest log segment. A point in time can be restored if a read quorum of owners has archived it. Only
+// owners that are caught up count.
 //
 // Rules:
-//   - A write only copies its record. No code waits for the bucket while it holds a lock or an engine scan.
+//   - Archiving adds only a copy of the record to the work of a write. No code waits for the bucket while it holds
+//     a lock or an engine scan.
 //   - A node decides what to upload by reading the archive, so one mechanism recovers from a crash, an outage and a
 //     lost object.
 //

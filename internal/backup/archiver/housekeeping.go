@@ -10,16 +10,17 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// This file throttles housekeeping: compacting log segments, renewing base backups and pruning. None of these
-// protects new writes. While the application is active, housekeeping may use a fixed multiple of the bandwidth of
-// log uploads. That is enough for a steady load, and spreads the work after a bulk load over a long time.
+// This file throttles housekeeping: compacting log segments, renewing base backups and pruning. This work can wait,
+// because new writes are backed up without it. While the application is active, housekeeping may use a fixed
+// multiple of the bandwidth of log uploads. That keeps up with a steady load. After a bulk load, housekeeping
+// catches up gradually.
 
 const (
 	// Archive housekeeping may transfer housekeepingFactor bytes for each byte of uploaded log, plus
 	// minHousekeepingRate bytes per second.
 	housekeepingFactor  = 4
 	minHousekeepingRate = 1 << 20
-	// housekeepingBurstBytes is how much archive housekeeping may transfer in a burst before it is throttled.
+	// housekeepingBurstBytes is how many bytes housekeeping may transfer in a burst before it is throttled.
 	housekeepingBurstBytes = 16 << 20
 	// For throttling, one byte written to the bucket counts as much as readsPerWrite bytes read from it.
 	readsPerWrite = 4
@@ -113,8 +114,9 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 	}
 }
 
-// mayCompactNow reports whether the given log segments should be compacted now. Unless compaction is overdue, it
-// yields to backups of data that the archive lacks. A large compaction yields to any pending backup.
+// mayCompactNow reports whether the given log segments should be compacted now. They always should if more than
+// maxWaitingSegments are waiting. Otherwise, a large compaction waits for all pending backups. A small one waits
+// for them only while the archive lacks some of this node's data.
 func (m *maintenanceWorker) mayCompactNow(inputs []*archive.Upload) bool {
 	waiting, _ := archive.CountSegmentsToCompact(m.ownSegments, m.archiver.Keep)
 	switch {

@@ -19,8 +19,8 @@ type tableOverlayFS struct {
 	tables map[string]string
 }
 
-// redirectOrCopyFile makes the file at srcPath available as dstPath. Tables are redirected, the engine's other files
-// are copied, and unrelated files are ignored.
+// redirectOrCopyFile makes the file at srcPath available as dstPath. For a table, it creates an empty placeholder
+// whose reads go to srcPath. It copies the engine's other files, and ignores unrelated files.
 func (b tableOverlayFS) redirectOrCopyFile(srcPath, dstPath string) error {
 	table := path.Ext(srcPath) == ".table"
 	ofLog := strings.HasSuffix(srcPath, ".log") || strings.HasSuffix(srcPath, ".log.empty")
@@ -50,7 +50,7 @@ func (b tableOverlayFS) redirectOrCopyFile(srcPath, dstPath string) error {
 func (b tableOverlayFS) addColdTables(from, to string) error {
 	engines, err := b.List(from)
 	for _, engine := range engines {
-		// If the listing fails, the engine reports any table that it needs as missing.
+		// Ignore a failed listing. If the engine needs one of these tables, it reports that the table is missing.
 		names, _ := b.List(path.Join(from, engine))
 		err = cmp.Or(err, b.MkdirAll(path.Join(to, engine)))
 		for _, name := range names {
@@ -72,7 +72,7 @@ func (b tableOverlayFS) Open(name string) (vfs.File, error) {
 	return syncIgnoringFile{f}, nil
 }
 
-// An syncIgnoringFile ignores Sync, which read-only media may refuse.
+// A syncIgnoringFile ignores Sync, which read-only media may refuse.
 type syncIgnoringFile struct{ vfs.File }
 
 func (syncIgnoringFile) Sync() error { return nil }

@@ -24,7 +24,7 @@ const (
 
 // An Arena holds the buffers for a request or reply with many records, at the owner or at the coordinator. Arenas
 // are pooled, because garbage-collecting such messages would cost as much as reading them. The zero Arena is ready
-// to use, and suits results that the caller keeps.
+// to use. Use it instead of a pooled one if the results must outlive the request.
 type Arena struct {
 	// Message is a buffer for an encoded message. Like Records and Answers, it is initially empty.
 	Message []byte

@@ -6,8 +6,8 @@
 //   - A write is acknowledged only after it is synced (rule: synced-ack).
 //   - No read is served while a join blocks requests (store.JoinFence).
 //   - No quorum read is served while the data directory could be an old copy, such as a restored snapshot.
-//   - A write so old that tombstone GC may have passed it could resurrect a deleted value. Such a write is accepted
-//     only if an owner's current record confirms it (rule: refuse-closed, see reread.go).
+//   - A very old write could resurrect a deleted value whose tombstone has been purged. It is accepted only if some
+//     owner's current record already reflects it (rule: refuse-closed, see reread.go).
 //
 // This package calls cluster and store, and is called by coord.
 package owner

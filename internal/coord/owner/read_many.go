@@ -13,12 +13,14 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// OpReadManyDots is like replica.OpReadMany, but the reply omits the values of non-causal records. Their dots
-// (write IDs) are enough to compare the owners' copies. Versions up to 0.6.0 have no handler for this operation.
+// OpReadManyDots is like replica.OpReadMany, but the reply includes values only for causal records. For all other
+// records, the dots (write IDs) are enough to compare the owners' copies. Versions up to 0.6.0 have no handler for
+// this operation.
 const OpReadManyDots replica.Op = 38
 
-// maxLargeValueBytes limits the total size of the large values (above room.FreeBytes) in one multi-key reply. Large
-// values are read just as efficiently one at a time, and the coordinator may lack the memory for more.
+// maxLargeValueBytes limits the total size of the large values in one multi-key reply. A value is large if it
+// exceeds the constant room.FreeBytes. Such values are read just as efficiently one at a time, and the coordinator
+// may lack the memory for more.
 const maxLargeValueBytes = 1 << 20
 
 func (o *Owner) serveReadMany(r cluster.Request) {
@@ -65,8 +67,8 @@ func (o *Owner) ReadMany(m *Arena, q *replica.ManyRequest, deadline time.Time) r
 	return replica.ManyReply{Reply: o.store.ReplyHeader(replica.OK), Answers: m.Answers}
 }
 
-// readMany reads the keys of q in order, and passes each result to answer, which must not block. The record is valid
-// only if the status is OK, and only until answer returns.
+// readMany reads the keys of q in order, and calls the answer callback with each key's status and record. The
+// callback must not block. The record is valid only if the status is OK, and only during the callback.
 func (o *Owner) readMany(limits *replySizeLimiter, q *replica.ManyRequest, deadline time.Time, answer func(replica.Status, *replica.Record)) {
 	place := o.store.Place()
 	late := run.Now().After(deadline)
@@ -120,7 +122,7 @@ type replySizeLimiter struct {
 	totalBytes, largeBytes int
 	// full is set once a value did not fit into the memory budget.
 	full bool
-	// omitValues leaves the values of non-causal records out of the reply, as OpReadManyDots requests.
+	// omitValues is set for an OpReadManyDots request, whose reply includes values only for causal records.
 	omitValues bool
 }
 
@@ -131,8 +133,8 @@ func (l *replySizeLimiter) isFull() bool {
 // admitRecord returns the reply status for the local record c, and counts c's value towards the reply's size
 // limits.
 //
-// If the reply omits the value, admitRecord clears c.Value but still counts its size. This owner then stops at the
-// same key as the owner that does send the values.
+// If the reply omits the value, admitRecord clears c.Value but still counts its size. Replies with and without
+// values thus reach the size limits at the same key.
 func (l *replySizeLimiter) admitRecord(c *store.LocalRecord) replica.Status {
 	mayBeChanged := c.MayBeChangedByPaxos()
 	size := len(c.Value)
@@ -144,8 +146,8 @@ func (l *replySizeLimiter) admitRecord(c *store.LocalRecord) replica.Status {
 		return replica.Overloaded
 	}
 	if mayBeChanged {
-		// A Paxos round in progress may still undo this record, and only a single-key reply can say so. This status
-		// makes the coordinator read the key again on its own.
+		// A Paxos round in progress may still undo this record, and a multi-key reply cannot express that. This
+		// status makes the coordinator retry with a single-key read.
 		return replica.Superseded
 	}
 	l.totalBytes += size

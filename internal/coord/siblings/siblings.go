@@ -23,12 +23,12 @@ const (
 
 // ReplaceSeenSiblings adds value to set and removes the siblings that the writer has seen.
 //
-// It also drops the siblings that have expired by slowestClock, the earliest time that any node's clock may show.
-// The set's version vector still covers them, so other owners drop them too when they merge the set. The values
-// that they replaced never come back.
+// It also drops the siblings that have expired on every node's clock. slowestClock is the earliest time that any of
+// those clocks may show. The version vector still covers a dropped sibling, so other owners drop it too when they
+// merge the set, and older values never come back.
 //
-// If the result would exceed the sibling limits, it makes room by also dropping the tombstones, and the siblings
-// that have expired by now.
+// If the result would exceed the sibling limits, ReplaceSeenSiblings makes room. It drops the tombstones, and
+// checks expiry again against the current time, now.
 func ReplaceSeenSiblings(
 	set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowestClock time.Time,
 ) (vclock.Set, vclock.Version, error) {
@@ -46,11 +46,11 @@ func ReplaceSeenSiblings(
 	return next, version, checkSiblingLimits(next)
 }
 
-// withoutExpired returns a copy of set without its expired siblings. It keeps two kinds, because dropping them
-// would bring old data back:
-//   - A CRDT into which Paxos has merged other siblings, if one of those is still stored and has not expired.
-//     Without the CRDT, readers would see that sibling again.
-//   - The tombstone of an emptied set or map, which records the removed items.
+// withoutExpired returns a copy of set without its expired siblings. There are two exceptions, which keep old data
+// from coming back:
+//   - A CRDT into which Paxos has merged other siblings hides those siblings from readers. It stays while set
+//     contains an unexpired one.
+//   - The tombstone of an emptied set or map stays, because it records the removed items.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := findPaxosMergedCRDT(set)
 	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.hasMergedSibling(s) && !IsExpired(s, now) })
@@ -78,13 +78,13 @@ func checkSiblingLimits(set vclock.Set) error {
 		errs.TooManySiblings, n, size, MaxSiblings, MaxSiblingBytes)
 }
 
-// LiveValues returns the siblings that are neither deleted nor expired, in the form in which callers see them.
+// LiveValues returns the siblings that are neither deleted nor expired, with their internal Paxos headers removed.
 func LiveValues(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	// LiveValues is small enough to be inlined, so a single value can stay on the caller's stack.
 	return collectLiveValues(make([]vclock.Sibling, 0, 1), set, now)
 }
 
-// collectLiveValues implements LiveValues, using the memory of the empty slice alive.
+// collectLiveValues implements LiveValues. It appends to its first argument, which must be empty.
 func collectLiveValues(alive []vclock.Sibling, set vclock.Set, now time.Time) []vclock.Sibling {
 	set = paxos.WithoutLatePlainWrite(set)
 	merged := findPaxosMergedCRDT(set)
@@ -108,8 +108,8 @@ func collectLiveValues(alive []vclock.Sibling, set vclock.Set, now time.Time) []
 	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
 }
 
-// HasSiblingsMergedByPaxos reports whether set still stores siblings that a Paxos write has already merged into its
-// counter, set or map.
+// HasSiblingsMergedByPaxos reports whether any sibling in set is redundant, because a Paxos write has already
+// merged it into a CRDT.
 func HasSiblingsMergedByPaxos(set vclock.Set) bool {
 	set = paxos.WithoutLatePlainWrite(set)
 	return slices.ContainsFunc(set.Siblings, findPaxosMergedCRDT(set).hasMergedSibling)
@@ -131,8 +131,8 @@ func findPaxosMergedCRDT(set vclock.Set) paxosMergedCRDT {
 	if len(set.Siblings) < 2 {
 		return paxosMergedCRDT{}
 	}
-	// Find the sibling that Paxos wrote. Prefer a new value, which may be the merge of the other siblings, to an
-	// existing value that a no-op proposal has only copied.
+	// Find the sibling that Paxos wrote. Look for a new value first, since it may be the merge of the other
+	// siblings. Failing that, take a value that a no-op proposal has copied.
 	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.ToClientSibling(s).Dot.Strong() })
 	if strong < 0 {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
@@ -141,7 +141,7 @@ func findPaxosMergedCRDT(set vclock.Set) paxosMergedCRDT {
 		return paxosMergedCRDT{}
 	}
 	shown := paxos.ToClientSibling(set.Siblings[strong])
-	// If the value is not a CRDT, decoding fails and leaves state empty. No sibling then counts as merged into it.
+	// If the value is not a CRDT, decoding fails and leaves state empty, so hasMergedSibling always returns false.
 	state, _ := crdt.Decode(shown.Value)
 	return paxosMergedCRDT{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
 }
@@ -153,8 +153,8 @@ func (m paxosMergedCRDT) hasMergedSibling(s vclock.Sibling) bool {
 		return m.context.Contains(s.Dot)
 	}
 	shown := paxos.ToClientSibling(s)
-	// A no-op Paxos proposal copies siblings without merging them. If m is such a copy, it must not hide the copied
-	// CRDTs.
+	// A no-op Paxos proposal copies siblings without merging them. If m and s are both such copies of CRDTs, s does
+	// not count as merged, and readers must still see it.
 	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value)
 	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !reproposedChanges
 }

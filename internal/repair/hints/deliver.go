@@ -27,9 +27,9 @@ type hintDelivery struct {
 	// marks maps each dirty mark in the message to its version at the time of sending. If the version has grown
 	// when the reply arrives, the owner has missed more writes, and the mark must not be deleted.
 	marks  map[replica.Mark]uint64
-	worked time.Duration // time spent processing the hints
+	worked time.Duration // time that this node spent building the message and handling the reply
 	bytes  int           // size of the message
-	// step is the backoff level that determined this message's timeout.
+	// step is how many times this message's timeout was doubled to allow for a slow link.
 	step pace.BackoffLevel
 	// allowance is the adaptive timeout for hints to this owner. The reply updates it.
 	allowance *pace.SlowLinkBackoff
@@ -151,8 +151,8 @@ func (h *Hints) sendToOwner(owner uint64, maxBytes int) (succeeded bool) {
 	return true
 }
 
-// fillBatch reads hints into q up to maxBytes. It reads at least one, unless all remaining hints are in flight.
-// It returns false after a read error, or if the owner has no hints.
+// fillBatch adds up to maxBytes of the hints for d.owner to q. It adds at least one, unless all remaining hints are
+// in flight. It returns false after a read error, or if this node stores no hints for that owner.
 func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, maxBytes int) (succeeded bool) {
 	c, resumed := h.cursors[d.owner]
 	if !resumed {
@@ -283,8 +283,8 @@ func (h *Hints) applyDeliveryReply(d *hintDelivery) {
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }
 
-// hintsToDelete finds the hints in d that the owner has stored or permanently rejected. It returns the
-// outbox entries that delete them, and their total size. retry is true if any other hint must be sent again.
+// hintsToDelete finds the hints in d that the owner has stored or permanently rejected. It returns the deletions to
+// pass to WriteHintEntries, and the total size of those hints. retry is true if any other hint must be sent again.
 func (h *Hints) hintsToDelete(d *hintDelivery, statuses []replica.Status) (deletes []store.HintEntry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
@@ -296,8 +296,8 @@ func (h *Hints) hintsToDelete(d *hintDelivery, statuses []replica.Status) (delet
 		case status == replica.OK:
 			h.Counts.Delivered.Add(1)
 		case status == replica.Behind, misdirected && !d.sloppy:
-			// The owner will never accept this hint, so delete it. Invalid and NotOwner do not count as final for a
-			// sloppy-quorum hint, because such a hint may be the only copy of its write.
+			// The owner will never accept this hint, so delete it. A misdirected sloppy-quorum hint is retried
+			// instead (see the default case), because it may be the only copy of its write.
 			h.Counts.Refused.Add(1)
 		default:
 			retry = true
@@ -329,8 +329,8 @@ const maxInFlightBytes = 4 << 20
 // The next scan starts only when all are answered, so no hint is in flight twice.
 type inFlightMessages struct {
 	window pace.InFlightWindow
-	// step is the backoff level at which the last message was sent. On a slow link, it reduces the number of
-	// messages that may be in flight.
+	// step records how slow the link was judged to be when the last message was sent. The higher it is, the fewer
+	// messages may be in flight.
 	step     pace.BackoffLevel
 	messages int
 	bytes    int
@@ -375,13 +375,14 @@ func (f *inFlightMessages) remove(d *hintDelivery) {
 	}
 }
 
-// After the link to a remote data centre was down, each owner there has missed the same writes. So hints are sent
-// to one of these owners at a time, with a list of the others that need the same record. That owner forwards the
-// hints and returns their replies. A hint is still deleted only when its own owner confirms it
-// (rule: hint-until-held). An owner with a slow WAL is served separately, so that it does not slow down the others.
+// After an outage of the link to a remote data centre, all owners there have missed the same writes. Hints are
+// therefore sent to one of these owners at a time, which acts as a relay. The relay forwards each record to the
+// other owners that need it, and passes their replies back. A hint is still deleted only when the owner that it is
+// meant for confirms it (rule: hint-until-held). An owner with a slow WAL is served separately, so that it does not
+// slow down the others.
 
-// isWANLinkBusy reports whether n must wait because hints are being delivered to another member of its remote
-// data centre.
+// isWANLinkBusy reports whether to hold back the hints for n, because another member of the same remote data centre
+// is currently receiving hints.
 func (h *Hints) isWANLinkBusy(owner uint64, n *cluster.Node) bool {
 	if n.Near || n.Degraded || h.isDeliveringTo(owner) {
 		return false
@@ -457,8 +458,8 @@ func (d *hintDelivery) hintCount() int {
 	return n
 }
 
-// relayedHintsToDelete is like hintsToDelete, for the hints that d's recipient forwarded to other
-// owners in its data centre. It returns the deletions, and the amounts to subtract from those owners' backlogs.
+// relayedHintsToDelete finds the relayed hints in d that their destinations have stored or permanently rejected. It
+// returns the deletions of those hints, and how much each destination's backlog shrinks.
 func (h *Hints) relayedHintsToDelete(d *hintDelivery, statuses []replica.Status) (deletes []store.HintEntry, counts []backlogDelta) {
 	for _, s := range d.relayed {
 		done, size, retry := h.hintsToDelete(s, statuses)

@@ -168,8 +168,8 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 	case status != replica.OK:
 		done(status)
 	case h.store.Place().Number != epoch && !h.store.Place().Movable():
-		// Reject a hint from another epoch, because the key's owners may have changed. The cluster still uses the
-		// epoch format without rebalancing, so a stored hint would not be redirected to the new owners.
+		// Reject a hint from another epoch, because the key's owners may have changed. Stored hints are redirected
+		// to new owners only once a cluster has begun its first rebalancing, and this cluster has not.
 		done(replica.NotReady)
 	case h.store.Damage.IsReplacingLostNode():
 		// Reject the hint, because it may be old enough to resurrect a deleted key. Nodes promise to reject such
@@ -293,8 +293,8 @@ func (h *Hints) runOnHintGoroutine(deadline time.Time, f func() (uint64, error))
 	return r.n, cmp.Or(err, r.err)
 }
 
-// loop stores and delivers hints until the node stops. If the node stops while loop is waiting, the queued hints are
-// still stored.
+// loop stores and delivers hints until the node stops. If the shutdown interrupts a wait for work, the queued hints
+// are stored before loop returns.
 func (h *Hints) loop() {
 	h.drainQueueAndDeliverHints()
 	for !h.life.Stopped() {

@@ -1,4 +1,4 @@
-// Package scaletest tests membership changes on the state machines alone. This covers more than whole nodes could:
-// every order of events in a small cluster, and hundreds of nodes in one event loop. It prints most of the figures
-// in docs/internals/scale.md.
+// Package scaletest tests membership changes by driving the protocol state machines, such as topology and gossip,
+// without running real nodes. That makes it possible to try every order of events in a small cluster, and to run
+// hundreds of nodes in one event loop. The tests print most of the figures in docs/internals/scale.md.
 package scaletest

@@ -30,7 +30,8 @@ func (s *FaultyDisk) InjectedError(op vfs.Op) error {
 	return nil
 }
 
-// ConfigureNode returns a Configure function that injects the faults into node i of a simulated cluster.
+// ConfigureNode returns a function for kvtest.Options.Configure that injects s's faults into the node with index
+// faultyNode.
 func (s *FaultyDisk) ConfigureNode(faultyNode int) func(int, *kvstore.Options) {
 	return func(j int, o *kvstore.Options) {
 		if faultyNode == j {

@@ -96,7 +96,8 @@ func ClockUpperBound(db *kvstore.DB) (maxTimestamp uint64) {
 	return *nestedFieldPointer[uint64](&Store(db).Clock, "ceiling")
 }
 
-// HighestTimestampSeen returns the highest timestamp that observer has recorded for peer.
+// HighestTimestampSeen returns the highest timestamp that peer's clock has reached, as recorded by observer's clock
+// monitor.
 func HighestTimestampSeen(observer, peer *kvstore.DB) (timestamp uint64) {
 	mu := nestedFieldPointer[sync.Mutex](Cluster(observer), "clocks", "mu", "Mutex")
 	mu.Lock()
