@@ -111,11 +111,11 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 
 const (
 	// unknownMembersWait is how long a starting node that seems to be the only voter waits to hear from other
-	// members. Its directory may be an old copy from before they joined. The node skips the wait if it knows of no
-	// other member, voting or not, and no seed can lead to another node.
+	// members. Its data directory may be an old copy from before they joined. The node waits only if it knows of a
+	// non-voting member, or if a seed may lead to another node.
 	unknownMembersWait = bootstrapWait * 3 / 4
-	// redialWait is how long a node started from a backup waits to hear from other members if the backup lists no
-	// other voter. It gives running members time to reconnect.
+	// redialWait gives running members time to reconnect to a node that was started from a backup. The node waits
+	// this long if the backup lists it as the only voter, because others may have joined since.
 	redialWait = 3 * time.Second
 )
 
@@ -226,7 +226,7 @@ func (m *membership) surveySeeds() topology.Survey {
 		case isHandshakeMismatch(p.Err()):
 			s.Wait = fmt.Errorf("the seed %s runs and may be a member of a cluster", addr)
 		case id.Node == "":
-			// The seed has not answered yet. Redial it without backoff, or the cluster may be formed without it.
+			// The seed has not answered yet. Redial it immediately, so that it is not left out of the new cluster.
 			p.Dial()
 		case id.Addr == "":
 			// The seed was still starting when it connected, so its handshake named no cluster. Reconnect to get a
@@ -257,9 +257,11 @@ func sortedUnique(list []string) []string { return slices.Compact(slices.Sorted(
 
 // An InitialDataSource chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
 type InitialDataSource interface {
-	// ChooseInitialData selects the backup to restore. origin is the encoded restore point, and source is a hash that
-	// identifies the source cluster and the requested time. If mayWait is false, ChooseInitialData returns NotReady
-	// instead of blocking. Errors other than NotReady and Unavailable are permanent.
+	// ChooseInitialData selects the backup to restore. It returns the encoded restore point (origin), and a hash of
+	// the backed-up cluster's identity and the requested time (source).
+	//
+	// If mayWait is false, it returns NotReady instead of blocking. Errors other than NotReady and Unavailable are
+	// permanent.
 	ChooseInitialData(mayWait bool) (origin string, source uint64, err error)
 	// OnEpochEntered is called for each new epoch, before any request is served in that epoch.
 	OnEpochEntered(*topology.Epoch)
@@ -267,8 +269,8 @@ type InitialDataSource interface {
 	StillLoadingError() error
 }
 
-// restoreFailureDelay is how long a node that cannot restore its cluster looks for an existing cluster to join
-// before it fails.
+// restoreFailureDelay is how long after startup a node holds back a permanent restore error. In that time it may
+// find a running cluster to join instead.
 const restoreFailureDelay = 3 * time.Second
 
 // A restoreFailure is a permanent restore error. AwaitReady returns it without wrapping it in NotReady, because

@@ -27,8 +27,8 @@ type readCall struct {
 	slot *run.PoolSlot[readCall]
 	op   replica.Op
 	key  []byte // aliases a string, so it never changes
-	// requestFlags holds the flags of the request that is sent to remote owners. The read of this node's own copy
-	// uses them too, so that all owners report unfinished Paxos ballots by the same rules.
+	// requestFlags tells the owners which unfinished Paxos ballots matter to this read. The same flags apply to the
+	// remote owners and to this node's own copy.
 	requestFlags replica.Request
 	moving       bool // the key's partition is being moved to new owners
 	sentEpoch    uint64
@@ -75,23 +75,24 @@ type readResult struct {
 	// possiblyPurged is set if the value that was found may be a deleted one. Another owner lacks the value, and
 	// may already have purged its tombstone.
 	possiblyPurged bool
-	// gcAdvancedDuringRead is set if a "not found" result is unreliable because tombstone GC advanced between the
-	// owners' replies. The key may have been written, deleted and purged in the meantime.
+	// gcAdvancedDuringRead is set if all replies say "not found", but tombstone GC advanced between them. They may
+	// then only appear to agree: one may be from before the key was written, and another from after it was deleted
+	// and purged.
 	gcAdvancedDuringRead bool
 	// digestMismatch is set if the owners' digests differed, so that their full records must be read.
 	digestMismatch bool
 	allDamaged     bool
-	// olderThanGCHorizon is set if the record is at or below the tombstone GC horizon, which implies that all
-	// existing owners have it. The horizons of owners that are still receiving the partition are ignored.
+	// olderThanGCHorizon is set if the record is at or below the tombstone GC horizon that some owner reported. All
+	// owners then have the record. Nodes that are still receiving the partition do not count as owners here.
 	olderThanGCHorizon bool
 	ownerReconnected   bool
 	epoch              uint64
 	// needsBallot is set if the record is not known to be committed, so that the read must finish with a round of
 	// Paxos.
 	needsBallot bool
-	// repairRefused makes the read's Paxos prepare ask all live owners. It is set when the read falls back to Paxos
-	// because read repair failed on a full disk, unless the consistency level is Quorum or Strong. A level such as
-	// All must find even a record that only one owner holds.
+	// repairRefused is set if a full disk made read repair fail, so that the read falls back to Paxos. It makes
+	// Paxos ask all live owners, because a consistency level such as All must find even a record that only one
+	// owner holds. It is never set at the levels Quorum and Strong.
 	repairRefused bool
 	// repairResponders lists the UIDs of the owners that answered the read repair. It is set only if the repair
 	// failed because an owner had a newer write.
@@ -171,8 +172,9 @@ func (c *readCall) read(
 	if failedOrWasSlow(s.Verdict(), c.answers) {
 		c.recordLateOwnersLocked(f.Key)
 	}
-	// If a Paxos prepare succeeded only after asking additional owners, mark the initial owners that have not
-	// answered as slow. They are not just waiting for a competing ballot, which would have delayed the others too.
+	// If a Paxos prepare succeeded only after asking additional owners, mark the initial owners that are still
+	// silent as slow. A competing ballot cannot explain their delay, because it would have delayed the other owners
+	// too.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
 		c.markSilentOwnersSlowLocked(run.Now())
 	}
@@ -233,8 +235,9 @@ func (c *readCall) dropResurrectedValuesLocked(merged replica.Record, out *readR
 	return merged
 }
 
-// encodeRequests writes one equally sized request per target into c.head. If digests is set, only the first request
-// and hedged requests ask for the full record.
+// encodeRequests encodes one request per target into the buffer c.head. They all have the same size, so askTarget
+// can find each by its index. If digests is set, the first target and any additional targets are asked for the full
+// record, and the other initial targets for a digest.
 func (c *readCall) encodeRequests(initialTargets int, digests, strong bool, start time.Time) {
 	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromCachedTime(start), Key: c.key,
 		Firm: strong, Repair: c.requestFlags.Repair}
@@ -379,9 +382,9 @@ func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch u
 		err = cmp.Or(c.coord.store.Clock.Observe(held.Horizon.Stamp), err)
 	}
 	c.mu.Lock()
-	// Mark the answer as contested if an unfinished Paxos ballot may still change the key. Some consistency levels
-	// may ignore some ballots. A remote owner checks that before it replies, so only this node's own answer needs
-	// the check here.
+	// Mark the answer as contested if an unfinished Paxos ballot may still change the key, or the value may have
+	// expired. Which ballots matter depends on the consistency level. Remote owners report only those that matter,
+	// so only this node's own answer is filtered here.
 	if (held.Any() || held.MayHaveExpired) && (!c.targets[targetIndex].Local() || held.NeedsConfirmationForRead(&c.requestFlags)) {
 		c.contested |= 1 << targetIndex
 	}
@@ -437,8 +440,8 @@ func (c *readCall) copyValueLocked(targetIndex int, value []byte) []byte {
 			return c.state.Joined().Value
 		}
 		if room.Of(c.caller) != nil {
-			// Prefer a recycled buffer, even though it may be larger than the value. The caller is a server, which
-			// keeps the value only until it has sent its reply.
+			// The read is for a server, which keeps the value only until it has replied to its client. A recycled
+			// buffer is therefore fine, even if it is larger than the value.
 			return append(buffers.Reuse(nil, len(value)), value...)
 		}
 	}
@@ -462,8 +465,8 @@ func (c *readCall) timeOutOrHedgeIfDue(now time.Time) {
 	defer c.release()
 	hedge := now.After(c.hedgeAt) && c.asked < len(c.targets) && defences.SpareReads
 	if hedge && c.prepare == nil {
-		// Schedule the next hedged request, and mark the owners that have not answered as slow. This does not apply
-		// to a Paxos prepare, whose owners may be waiting for a competing ballot.
+		// Schedule the next hedged request, and mark the silent owners as slow. A Paxos prepare skips both steps,
+		// because its owners may be waiting for a competing ballot.
 		c.hedgeAt = now.Add(hedgeDelay(c.targets[:c.asked+1]))
 		c.coord.Counts.SpareReads.Add(1)
 		c.markSilentOwnersSlowLocked(now)

@@ -28,8 +28,8 @@ const (
 	maxPagePartitions = 512
 	// pageCopies is how many pages a scan reserves memory for: one each from two owners, and their merge.
 	pageCopies = 3
-	// firstPageWait is how long a scan initially waits for a page, which may be a megabyte, before it asks other
-	// owners.
+	// firstPageWait is the initial timeout after which a scan asks other owners for a page. It is longer than for a
+	// single key, because a page may hold a megabyte.
 	firstPageWait = 5 * cluster.HedgeAfter
 	// pageWaitFactor multiplies a scan's wait for a page after each timeout. This limits the wasted requests if all
 	// owners are slow.
@@ -53,7 +53,8 @@ type Scan struct {
 	short   bool // the next page is the first, and the caller asked for it to be small
 	// failureCounts counts, by UID, how often an owner has failed or kept the scan waiting.
 	failureCounts map[uint64]int
-	// olderVersion holds the UIDs of the owners whose software is too old to send smaller pages or to omit values.
+	// olderVersion holds the UIDs of the owners that run older software, which always sends full-size pages with
+	// whole values.
 	olderVersion map[uint64]bool
 	// lent holds the reply buffers that the latest page's records point into. It is used only if the scan's
 	// allocation mode is Packed.
@@ -108,10 +109,11 @@ func (s *Scan) Free() {
 	s.lent = nil
 }
 
-// NextPage returns the next records, including tombstones, and reports whether more follow. The caller
-// should call FreePage when done. A memory budget in ctx is charged only for the latest page.
+// NextPage returns the next records, including tombstones, and reports whether more follow. The caller should pass
+// the records to FreePage when done. If ctx has a memory budget, each page counts against it only until the next
+// page is read.
 //
-// If a partition is lost, NextPage returns errs.DataLoss. Calling it again continues with the next partition.
+// If a partition is lost, NextPage returns errs.DataLoss, and the following call continues with the next partition.
 func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool, err error) {
 	s.Free()
 	f := QuorumFailure{Op: OpScan, Key: s.after, Level: s.level}
@@ -251,8 +253,8 @@ func (s *Scan) recordFailedOwners(chosen []cluster.Target, answers []OwnerReplyO
 // chooseOwners returns a minimal set of owners to ask for partition p. It prefers owners that have not failed,
 // stalled or run out of space, and makes the same choice for all partitions with the same owners.
 //
-// If too few owners remain because the rest have corrupt copies, it returns both an error and the remaining owners.
-// The caller can then check whether any copy is intact.
+// If corrupt copies alone prevent a quorum, chooseOwners returns an error together with the owners that have not
+// failed. The caller can ask those owners whether their copies are intact.
 func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *QuorumFailure) (chosen []cluster.Target, hasSpareOwners bool, err error) {
 	f.stranded = s.coord.CanReadWithoutMajority(f.Level)
 	targets, need, err := chooseTargets(v, p, f, nil)
@@ -354,19 +356,19 @@ const (
 	readAheadFill = 0.75
 	// readAheadBytes limits the replies that read-ahead holds in memory. Further replies are dropped.
 	readAheadBytes = pageCopies * owner.PageBytes
-	// minPrefixedFraction makes the pages of a prefix scan end even if few keys match. Each non-empty token range
-	// is taken to fill at least this fraction of a page, which limits the ranges that one page reads. The scan
-	// cannot count the skipped keys instead, because owners do not report them.
+	// minPrefixedFraction limits how many token ranges a prefix scan reads for one page. Each non-empty range
+	// counts as at least this fraction of a page, even if none of its keys match. The limit is on ranges because
+	// owners do not report how many keys they skipped.
 	minPrefixedFraction = 1.0 / 64
 )
 
-// readAhead fills up a page, which starts at firstToken, by appending records from the following token ranges. It
-// stops at the first error or slow owner, and leaves that range to the next page.
+// readAhead fills up a page that starts at firstToken by reading further token ranges. If a range fails or its
+// owner is slow, readAhead stops and leaves that range to the next page.
 func (s *Scan) readAhead(
 	ctx context.Context, records []ScannedRecord, firstToken uint64, filledFraction float64, began, deadline time.Time,
 ) []ScannedRecord {
-	// Wait longer for the owners if the page's first token range was slow. Stop reading ahead after half of the
-	// call's timeout, so that the page reaches the caller well before its deadline.
+	// If the owners were slow to answer the page's first request, allow more time for the next requests. Stop
+	// reading ahead after half of the call's timeout, so that the page reaches the caller well before its deadline.
 	wait := max(s.wait, pageWaitFactor*run.Since(began))
 	end := began.Add(deadline.Sub(began) / 2)
 	for s.lo <= s.end && filledFraction < readAheadFill && run.Now().Before(end) {
@@ -422,7 +424,8 @@ func (s *Scan) planReadAhead(v *cluster.View, endPartition int, maxTokens float6
 	return ranges
 }
 
-// fractionOfPageFilled returns the fraction of a page that the owners' replies for one range fill.
+// fractionOfPageFilled takes the owners' replies for one token range, and returns the size of the largest as a
+// fraction of a full page.
 func (s *Scan) fractionOfPageFilled(pages []scanPage) (share float64) {
 	for _, p := range pages {
 		share = max(share, float64(p.bytes)/float64(p.maxBytes), float64(len(p.Records))/owner.PageRecords)

@@ -24,20 +24,20 @@ type writeCall struct {
 	slot  *run.PoolSlot[writeCall]
 	local store.WriteBatch // the write to this node's store
 	self  int              // this node's index among the targets, or -1
-	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If such an owner now reports
-	// a newer write, that write arrived during this call. Either order of the two writes is valid, so the reply
-	// counts as an acknowledgement. The send method clears the mask.
+	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If one of them now reports a
+	// newer write, that write must have arrived since. The two writes are thus concurrent and either order is
+	// valid, so the reply counts as an acknowledgement. The mask applies only to the next call of send.
 	earlierResponders uint64
-	// earlierReports holds what each owner said in earlier attempts about whether readers could see the write. The
-	// send method clears it.
+	// earlierReports holds what each owner said in earlier attempts about whether readers could see the write. It
+	// applies only to the next call of send.
 	earlierReports *writeVisibilityReports
 	// localContested is set if this node stored the causal write while a Paxos ballot was in progress.
 	localContested bool
 	// hint is a copy of the record, kept for hinted handoff if the write succeeded before every owner had
 	// acknowledged it.
 	hint replica.KeyRecord
-	// value is the reusable buffer for the record's encoded value, and for the copy that is kept for hinted
-	// handoff.
+	// value is a reusable buffer for the record's encoded value. If the write may need hinted handoff, the buffer
+	// keeps the value after send has returned.
 	value valueBuffer
 
 	// Guarded by mu.
@@ -62,10 +62,12 @@ type writeResult struct {
 	// preempted is set if a Paxos ballot conflicted with the write, or if the write is an accept that was rejected.
 	preempted bool
 	// higherBallotPromised is set if this node has promised a Paxos ballot above the timestamp of this
-	// last-writer-wins write. That ballot's proposer may already have read the written value.
+	// last-writer-wins write. The ballot may have read the write from an owner that stored it, so a retry could
+	// apply the write twice.
 	higherBallotPromised bool
-	// canKeepTimestamp is set if the write needs no higher timestamp, although some owner holds a newer write. A
-	// majority did not have the newer write, so it cannot have completed before this call began.
+	// canKeepTimestamp is set if this write needs no higher timestamp, although some owner holds a newer write. A
+	// majority of the owners still lacked the newer write when this call began. The two writes are thus concurrent,
+	// and either order is valid.
 	canKeepTimestamp bool
 	// mayHaveBeenRead is set if a quorum read may have returned the write before a newer write replaced it.
 	mayHaveBeenRead bool
@@ -95,9 +97,10 @@ func (c *writeCall) encodeRecord(set vclock.Set) replica.Record {
 	return replica.Record{Dot: set.Max(), Causal: true, Value: *memory}
 }
 
-// send sends q to the targets and waits until enough have synced it, that becomes impossible, or the deadline
-// passes. It describes any failure in f. A causal write must already be synced locally. c must not be used
-// afterwards.
+// send sends q to the targets, and waits until enough of them have synced it. It gives up when success becomes
+// impossible or the deadline passes, and describes the failure in f.
+//
+// A causal write must already be synced locally. The writeCall must not be used afterwards.
 func (c *writeCall) send(
 	ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need,
 	f *QuorumFailure, deadline time.Time,
@@ -117,8 +120,8 @@ func (c *writeCall) send(
 	c.earlierResponders = 0
 	c.tally.earlierReports = c.earlierReports
 	c.earlierReports = nil
-	// Normally a read repair succeeds even at an owner that rejects it for having a newer record. That is not
-	// enough if a Get is waiting for a quorum to store the record before returning it.
+	// In a read repair, an owner that already has a newer record normally counts as repaired. The exception is a
+	// Get that may return this record only after a quorum has stored it.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
 		c.tally.earlierResponders = math.MaxUint64
@@ -154,8 +157,8 @@ func (c *writeCall) send(
 	if mayNeedHint && !f.Level.NeedsMajority(len(targets)) {
 		c.throttleLocked(ctx, f, deadline)
 	}
-	// Clear the owners' merged record only now. Answers can add to it during any wait above, and it must not leak
-	// into the next write that uses this pooled call.
+	// Forget the records that the owners sent back, so that they do not leak into the next write that uses this
+	// pooled call. This must follow the last wait, because more records can arrive during any wait.
 	c.ownersHold = replica.Record{}
 	c.mu.Unlock()
 	if mayNeedHint {
@@ -199,7 +202,8 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 	case op == replica.OpCausal:
 		c.recordAnswer(c.self, writeReply{contested: c.localContested})
 	case unsent != 0 && !need.Possible(unsent, len(c.targets)):
-		// The write cannot succeed, and storing it locally would only make its outcome unknown.
+		// The write was sent to too few owners to succeed. Do not store it locally, which could turn a definite
+		// failure into a write that may still take effect.
 		c.recordAnswer(c.self, writeReply{err: refusal})
 	default:
 		c.local.Records[0] = replica.KeyRecord{Key: q.Key, Record: q.Record}
@@ -212,8 +216,8 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 	}
 }
 
-// multicastToDataCentre sends the write to target i, which is in a remote data centre. The same message serves the
-// targets after i in that data centre, if they support relaying and are not in skipMask.
+// multicastToDataCentre sends the write to target i, which is in a remote data centre. Targets with higher indexes
+// in the same data centre get the write from the same message, if they support relaying and are not in skipMask.
 func (c *writeCall) multicastToDataCentre(i int, skipMask uint64, op replica.Op, value []byte, deadline time.Time) (askedMask uint64) {
 	var to []*cluster.Node
 	var tags []uint64
@@ -309,17 +313,17 @@ func (c *writeCall) recordAnswer(targetIndex int, a writeReply) {
 	c.release()
 }
 
-// wakeIfEnoughAnswersLocked wakes the coordinator if it has all the answers that it needs. If the attempt has
-// failed but further answers could change the outcome, it allows only a short wait for them, in case an owner
-// hangs.
+// wakeIfEnoughAnswersLocked wakes the coordinator once enough owners have answered. After a rejection, the missing
+// answers may still change the write's outcome. The coordinator then keeps waiting, but only briefly, in case an
+// owner hangs.
 func (c *writeCall) wakeIfEnoughAnswersLocked() {
 	t := &c.tally
 	decided := t.isDecided(c.targets)
 	if !decided && !t.preempted {
 		return
 	}
-	// After a conflict with a Paxos ballot, the coordinator reads the key to learn whether the write took effect.
-	// Wait until a quorum has stored the write, so that this read will find it.
+	// An owner can store a write and still reject it because of a Paxos ballot. The coordinator then reads the key
+	// to learn the write's outcome. Wait until a quorum has stored the write, so that this read cannot miss it.
 	mayGoOn := decided || t.need.Met(t.stored)
 	if mayGoOn && !t.shouldAwaitMoreAnswers(c.targets) {
 		c.wakeLocked()

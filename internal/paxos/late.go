@@ -7,8 +7,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file hides last-writer-wins writes that arrive too late for a Paxos ballot (rule: late-plain). The ballot's
-// record normally overwrites such a write. But a causal record, such as a counter, keeps it as a sibling:
+// This file keeps readers from seeing a last-writer-wins write that arrived after a higher Paxos ballot had read
+// the key (rule: late-plain). Normally the value that the ballot proposes overwrites the late write. But if that
+// value is causal, such as a counter, the late write survives as its sibling:
 //
 //  1. Owners A and B promise ballot 20, and return the counter.
 //  2. A put with the timestamp 15 arrives. A and B store it, but their promise forbids acknowledging it.
@@ -21,9 +22,9 @@ import (
 // isLatePlainWrite reports whether s is a last-writer-wins quorum write that arrived after a higher Paxos
 // ballot had read the key. h is the history of the record that contains s.
 //
-// It is enough to find any ballot in h's version vector. Writing s erased all older entries from the vector, so a
-// ballot that is still there is higher than s. Had that ballot read s, it would have replaced s or given s a new
-// dot. Since s is unchanged, the ballot did not read it.
+// A Paxos write leaves its ballot in h's version vector. Any such entry proves that s was late:
+//   - The ballot is higher than s, because writing s erased all older entries from the vector.
+//   - The ballot did not read s, or it would have replaced s or given s a new dot.
 func isLatePlainWrite(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOfWrite(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain

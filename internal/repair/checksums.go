@@ -23,9 +23,10 @@ type checksumDifferences map[int]sums.Sum
 // (rule: equal-sums). The checksums cover the writes between the tombstone GC horizon and the timestamp upTo. If
 // the member does not answer, for example because it runs an older version, the partitions count as unequal.
 //
-// Two checksums can differ although the records are equal. knownDifferences holds such harmless differences from
-// earlier comparisons. A partition counts as equal if its difference is unchanged. Otherwise its entry is deleted.
-// newDifferences holds the other differences that this call found.
+// Two checksums can differ although the records are equal, for example if one owner received a write twice.
+// knownDifferences holds such harmless differences from earlier comparisons. A partition still counts as equal if
+// its checksums differ by exactly the known amount. Outdated entries are deleted from knownDifferences, and
+// unexplained differences are returned in newDifferences.
 //
 // A caller that needs proof of equality passes nil for knownDifferences. A partition whose checksum may omit some
 // records, as after a restart, then counts as unequal too.
@@ -116,8 +117,8 @@ func (r *Repair) requestChecksums(
 	return theirs, nil
 }
 
-// serveChecksums answers a peer that compares partition checksums with this node. The reply has one combined
-// checksum for every q.Chunk requested partitions.
+// serveChecksums answers a peer that compares partition checksums with this node. It splits the requested
+// partitions into groups of size q.Chunk, and replies with one combined checksum per group.
 func (r *Repair) serveChecksums(v *cluster.View, q *replica.AskSums) ([]byte, error) {
 	switch {
 	case q.Epoch != v.Number:

@@ -31,8 +31,8 @@ var (
 // admin operation that reports progress. Every reply except the last has More set, and the client responds with a
 // Next or Stop request. A single worker goroutine owns the call.
 //
-// If an Update's callback returns an error, the client sends Stop with IfUnchanged set. The node then checks that
-// the value that the callback saw was current, and has the callback run again if it was not.
+// If an Update's callback returns an error, the client sends Stop with IfUnchanged set. The callback may have
+// failed on an outdated value, so the node checks for that and, if so, has the callback run again.
 type multiStepCall struct {
 	*clientCall                    // the first request of the call
 	unanswered  *clientCall        // the request that awaits a reply, or nil
@@ -105,8 +105,8 @@ func (t *multiStepCall) end(finalReply wire.Reply) {
 // replyAndAwaitNextRequest sends p as an intermediate reply and waits for the client's next request.
 func (t *multiStepCall) replyAndAwaitNextRequest(ctx context.Context, p wire.Reply) (err error) {
 	if t.unanswered == nil {
-		// There is no request to reply to, because an earlier wait for the client failed. This happens when Update
-		// retries its callback after that failure, because the key has changed in the meantime.
+		// An earlier wait for the client failed, so there is no request to reply to. Update can still get here,
+		// because it retries its callback if the key has changed in the meantime.
 		return errCallAbandoned
 	}
 	p.More = true

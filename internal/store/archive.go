@@ -22,9 +22,9 @@ type RetentionPin struct {
 	position atomic.Pointer[ArchivePosition]
 }
 
-// An ArchivePosition records how far this node's writes had been uploaded to the backup archive at some moment.
-// Compactions must keep the tombstones that were written later. Do not modify a position after passing it to
-// RetentionPin.AdvanceTo.
+// An ArchivePosition marks a point in this node's writes, up to which they have been uploaded to the backup
+// archive. Compactions must keep the tombstones written after that point. Do not modify a position after passing it
+// to RetentionPin.AdvanceTo.
 type ArchivePosition struct {
 	ArchivedSegment
 	// Horizons holds each partition's tombstone GC horizon at the time when the position was captured. All later
@@ -73,15 +73,16 @@ func (h *RetentionPin) LoadFromDisk() (lastArchivedSegment ArchivedSegment) {
 	return head.ArchivedSegment
 }
 
-// PinnedPosition returns the position after which compactions must keep tombstones because they may not be archived
-// yet. It returns nil if nothing is pinned.
+// PinnedPosition returns the pin's position, or nil if nothing is pinned. Tombstones written after that position
+// may not be archived yet, so compactions must keep them.
 func (h *RetentionPin) PinnedPosition() *ArchivePosition { return h.position.Load() }
 
-// CapturePosition returns a snapshot of the tombstone GC horizons, from which the pin later knows which tombstones
-// are archived. Call it before an upload to the archive, and fill in the result's ArchivedSegment afterwards.
+// CapturePosition returns the position to which the pin can advance once all writes so far are archived. The
+// position holds the current tombstone GC horizons. Capture it before an upload, and fill in its ArchivedSegment
+// afterwards.
 //
-// It returns nil while the node is missing data. An incremental backup needs every tombstone, and some may then be
-// lost permanently.
+// CapturePosition returns nil while the node is missing data. Such a node may have lost tombstones permanently, and
+// an incremental backup needs all of them.
 func (h *RetentionPin) CapturePosition() *ArchivePosition {
 	s := h.store
 	p := &ArchivePosition{ArchivedSegment: ArchivedSegment{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
@@ -151,8 +152,8 @@ func (h *RetentionPin) releaseLocked() error {
 	return nil
 }
 
-// SetArchiveObserver registers the function that passes every write to the archive. It is permanent and independent
-// of SetWriteObserver, and must be set while the node is opening.
+// SetArchiveObserver registers the function that passes every write to the archive. Call it while the node is
+// opening. The observer stays registered for good, and SetWriteObserver does not replace it.
 func (s *Store) SetArchiveObserver(observer func(lsm.Record)) {
 	s.archiveObserver = observer
 	s.tree.Observe(observer)
@@ -177,7 +178,8 @@ func (s *Store) SetWriteObserver(observer func(lsm.Record)) {
 // AwaitPendingWrites waits until every write accepted so far has been passed to the observers or has failed.
 func (s *Store) AwaitPendingWrites() { _ = s.tree.ApplySync(nil) }
 
-// AwaitWriteObservers is like AwaitPendingWrites, but also waits for the calls of ApplyWrite that are in progress.
+// AwaitWriteObservers waits until every write begun so far has been passed to the observers or has failed. Unlike
+// AwaitPendingWrites, it includes writes that ApplyWrite has yet to hand to the storage engine.
 func (s *Store) AwaitWriteObservers() error {
 	s.changing.Lock()
 	s.barrier.Drain()

@@ -97,8 +97,8 @@ func (h *GCHorizons) AllHorizonsAsDots() []vclock.Dot {
 // AdvanceClosedTimestamp makes the partitions reject new writes at or below stamp. When it returns, all previously
 // accepted writes are durable, visible to snapshots and included in the checksums.
 //
-// It returns the ID under which this node now appears in version vectors, so that the node's former IDs can be
-// pruned. It returns 0 if it is too early for that, because a former ID may have writes above stamp.
+// It returns this node's current ID in version vectors, which tombstone GC needs to prune the node's former IDs. If
+// a former ID may have writes above stamp, that ID must be kept, and the result is 0.
 func (h *GCHorizons) AdvanceClosedTimestamp(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
 	// Writes up to stamp are about to be rejected, so move the clock past it. Otherwise this node would reject its
@@ -128,8 +128,8 @@ func (h *GCHorizons) SyncToDisk(partitions ring.Set) error {
 // writerIDs lists the ID that each owner currently uses in version vectors. All other IDs can then be pruned. If
 // writerIDs is nil, no further IDs become prunable.
 //
-// Compactions use the new horizon only after all writes that were validated against the old one have reached a
-// memtable.
+// Writes in flight were admitted under the old horizon. Compactions therefore use the new horizon only after those
+// writes have reached a memtable.
 func (h *GCHorizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began EpochAndLossCount, writerIDs []uint64) error {
 	s := h.store
 	t := h.currentTable()
@@ -185,9 +185,9 @@ func (h *GCHorizons) RetiredWriterIDs(partition int, epoch, horizon uint64) *rep
 	return &e.Ended
 }
 
-// saveLocked persists the partitions' closed timestamps and GC horizons. It first waits for the writes that were
-// validated against the old values to reach the WAL. It syncs the WAL even if no value has changed. Store.changing
-// must be held.
+// saveLocked persists the partitions' closed timestamps and GC horizons. It first waits for the writes in flight to
+// reach the WAL, because they may have been admitted under the old timestamps. It syncs the WAL even if nothing has
+// changed. Store.changing must be held.
 func (h *GCHorizons) saveLocked(partitions ring.Set) error {
 	keys := &h.store.Keys
 	isSaved := func(x SystemKeyUpdate) bool { return bytes.Equal(x.value, keys.Get(x.key)) }
@@ -210,8 +210,8 @@ func (h *GCHorizons) classifyRecordByAge(partition int, rec *lsm.Record, from re
 
 // horizonForToken returns the tombstone GC horizon of the token's partition.
 //
-// It returns a raw timestamp to keep reads fast. Converting it to a vclock.Dot would branch on a value that often
-// misses the CPU cache.
+// It returns a raw timestamp instead of a vclock.Dot to keep reads fast. Loading the horizon often misses the CPU
+// cache, and HorizonDot's test for zero would depend on that load.
 func (h *GCHorizons) horizonForToken(token uint64) (timestamp uint64) {
 	t := h.table.Load()
 	if t == nil {
@@ -220,7 +220,8 @@ func (h *GCHorizons) horizonForToken(token uint64) (timestamp uint64) {
 	return t.gcHorizons[token>>t.shift].Load()
 }
 
-// purgeableUpTo returns the highest write ID (dot) whose tombstone a compaction may purge for the token.
+// purgeableUpTo tells compactions which tombstones they may purge in the token's partition: those at or below the
+// returned write ID (dot).
 func (h *GCHorizons) purgeableUpTo(token uint64) vclock.Dot {
 	if token > LastToken || !defences.Purge {
 		// Tombstones of the node's metadata can always be purged, because it is not replicated.
@@ -257,8 +258,8 @@ type horizonTable struct {
 	// inSyncUpTo holds the time up to which each partition's replicas were last found to be equal.
 	inSyncUpTo partitionTimestamps
 	ended      []atomic.Pointer[retiredWriterIDs]
-	// maxClosed is the highest timestamp up to which any partition rejects writes. A newer write is accepted
-	// without looking up its own partition, which would usually miss the CPU cache.
+	// maxClosed is the maximum of all partitions' closed timestamps. A write above it is accepted without looking
+	// up its own partition, which would usually miss the CPU cache.
 	maxClosed atomic.Uint64
 }
 
@@ -276,7 +277,8 @@ func newHorizonTable(n int) *horizonTable {
 		ended: make([]atomic.Pointer[retiredWriterIDs], n)}
 }
 
-// currentTable returns the horizon table, creating it if necessary. An epoch must be installed.
+// currentTable returns the horizon table, creating it if necessary. Call it only after the store has a membership
+// epoch, which gives the number of partitions.
 func (h *GCHorizons) currentTable() *horizonTable {
 	if h.table.Load() == nil {
 		h.table.CompareAndSwap(nil, newHorizonTable(h.store.Place().Ring.Partitions()))
@@ -289,8 +291,8 @@ func horizonKey(partition int) string {
 	return fmt.Sprintf("%s%05d", keyHorizon, partition/partitionsPerHorizonKey)
 }
 
-// load reads every partition's tombstone GC state from disk. It advances the clock past all timestamps at which the
-// partitions reject writes.
+// load reads every partition's tombstone GC state from disk. It advances the clock past the partitions' closed
+// timestamps, so that this node's new writes are not rejected as too old.
 func (h *GCHorizons) load(partitions int) error {
 	t := newHorizonTable(partitions)
 	for first := 0; first < partitions; first += partitionsPerHorizonKey {
@@ -436,17 +438,17 @@ type singleNodeGCState struct {
 // AdvanceOnSingleNode advances the tombstone GC horizons of a single-node cluster. It sends no messages and writes
 // nothing, so it can free space even on a full volume.
 //
-// It notes the clock's latest timestamp. A call at least one request timeout later makes that timestamp the
-// horizon. All writes are local, so those up to the timestamp have finished by then, even if the wall clock was set
-// back.
+// The horizons advance in two steps. One call of AdvanceOnSingleNode notes the clock's latest timestamp. Another,
+// at least one request timeout later, makes that timestamp the horizon. All writes are local, so those up to the
+// timestamp have finished by then, even if the wall clock was set back.
 //
-// The horizons need not be saved. A restart ends all writes, so the node can then simply advance the horizons past
-// all earlier timestamps.
+// The horizons need not be saved. After a restart no earlier write is still in flight, so the node can simply
+// advance the horizons past all earlier timestamps.
 func (h *GCHorizons) AdvanceOnSingleNode() {
 	s := h.store
 	if !s.JoinFence.hasData.Load() || s.Loading.PendingPartitions() != nil || !defences.Rounds {
-		// There is nothing to purge yet. Leave the GC horizons alone, because other nodes may still join the empty
-		// cluster.
+		// The node is empty or still loading restored data, so there is nothing to purge yet. Leave the GC horizons
+		// alone, because an empty cluster may still gain owners, which join without copying any data.
 		return
 	}
 	t := h.currentTable()

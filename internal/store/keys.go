@@ -32,8 +32,8 @@ const (
 	keyAsyncSync      = "node/lazy"       // present while the node acknowledges writes before syncing them
 	keyCluster        = "cluster/name"    // the cluster's name, as text
 	keyCeiling        = "clock/ceiling"   // an upper bound on all issued timestamps, 8 bytes
-	keySlowDiskMargin = "clock/lead"      // how much further ahead than usual keyCeiling was set because the disk was slow, 8 bytes
-	keyBallots        = "ballots/floor"   // the highest Paxos promise after a clean shutdown, else MaxUint64, 8 bytes
+	keySlowDiskMargin = "clock/lead"      // the extra nanoseconds added to keyCeiling to allow for a slow disk, 8 bytes
+	keyBallots        = "ballots/floor"   // the highest Paxos promise, saved by a clean shutdown; otherwise MaxUint64; 8 bytes
 	keyPromised       = "ballots/used"    // 1 if the node has ever promised a Paxos ballot, 8 bytes
 	keyTopology       = "topology/state"  // the opaque state of the membership protocol
 	keyEpoch          = "epoch/"          // "epoch/E" holds membership epoch E, where E has 20 digits
@@ -42,7 +42,7 @@ const (
 	KeyOptions        = "node/options"    // the zone, data centre, weight and replica count last applied, as JSON
 	keyHorizon        = "horizon/"        // "horizon/N" holds the tombstone GC horizons of partitions 64*N to 64*N+63
 	KeyHintsClosed    = "node/hint-floor" // the timestamp up to which sloppy-quorum hints are rejected, 8 bytes
-	KeyExchange       = "exchange/"       // "exchange/P" holds the epoch of the repair request for partition P (5 digits)
+	KeyExchange       = "exchange/"       // "exchange/P", where P has 5 digits, holds the epoch of partition P's repair request
 )
 
 // SystemKeys stores the node's metadata as system keys. Writes are always synced, regardless of the sync policy. Only one
@@ -62,9 +62,9 @@ type SystemKeys struct {
 	// deferred holds the updates that could not be written at startup because the disk was full, or nil. The next
 	// Set writes them.
 	//
-	// The updates reach the disk before any write that this node coordinates, because its clock calls Set before it
-	// issues its first timestamp. Writes from other nodes may be stored earlier, unless Store.CheckAcceptsWrites
-	// rejects them.
+	// This node coordinates no write until the updates are on disk, because its clock calls Set before issuing its
+	// first timestamp. The node may store other nodes' writes before then. Store.CheckAcceptsWrites decides whether
+	// that is safe.
 	deferred atomic.Pointer[[]SystemKeyUpdate]
 	// flushing is held while Set writes the updates that were deferred on a full disk. Without it, a concurrent Set
 	// could write them a second time, over newer values.

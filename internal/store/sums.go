@@ -22,7 +22,7 @@ const bucketsPerWriteTimeout = 3
 //
 // The checksums are kept in memory, and are reset by a restart, a data loss or a new epoch. After a reset they omit
 // the earlier records, and cannot be used until the GC horizon next advances. By then anti-entropy has copied the
-// omitted records to every replica, even if the clocks are inaccurate.
+// omitted records to every replica, even if an inaccurate clock gave them timestamps in the future.
 type PartitionChecksums struct {
 	store *Store
 	mu    struct {
@@ -66,7 +66,8 @@ func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.R
 	}
 }
 
-// BucketWidth returns the range of timestamps that share one checksum bucket.
+// BucketWidth returns the width of a time bucket, as a difference of timestamps. Each partition groups its records
+// into such buckets by timestamp, and keeps one checksum per bucket.
 func (s *PartitionChecksums) BucketWidth() (timestampSpan uint64) {
 	life := s.store.life
 	return max(vclock.NewStamp(vclock.StampTime(0).Add(life.MaxRequest+life.MaxClockOffset))/bucketsPerWriteTimeout, 1)
@@ -129,10 +130,10 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 }
 
 // trimToNewGCHorizon drops the checksums of the records up to horizon, and marks the remaining checksums as valid
-// for comparison. It does nothing if the current epoch or count of data losses differs from the argument began.
+// for comparison. It does nothing if the epoch has changed or data was lost since the GC round began.
 //
-// Call it after anti-entropy has synchronized the partitions' replicas. The checksums may omit records, for example
-// those from before a restart. That no longer matters, because all replicas now have those records.
+// Call it after anti-entropy has synchronized the partitions' replicas. Even a checksum that was reset, for example
+// by a restart, is valid from then on, because all replicas have the records from before the reset.
 func (s *PartitionChecksums) trimToNewGCHorizon(partitions ring.Set, horizon uint64, began EpochAndLossCount) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,9 +13,10 @@
 // Rules:
 //   - A watch cache is updated only by reads, or by scan pages on which a read quorum agrees. A report only says
 //     which key to read.
-//   - A watch cache is current as of time T if a read quorum has reported everything that it had stored by T, and
-//     each reported key has been read since T or already reflects the reported writes.
-//   - Links and scans are valid until an epoch changes the owners.
+//   - A watch cache is current as of time T if two conditions hold. First, a read quorum of owners has reported
+//     every write that they had stored by T. Second, each reported key has been read since T, or its cache entry
+//     already reflects the reported writes.
+//   - An epoch that changes the owners invalidates links and scans.
 //   - No events are queued for a watcher.
 //
 // DESIGN.md explains the reasons.

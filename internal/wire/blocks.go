@@ -3,7 +3,7 @@ package wire
 import "unsafe"
 
 const (
-	// minResultsToPack is the number of results from which a reply's keys and values share allocations.
+	// If a reply has at least minResultsToPack results, its keys and values share allocations.
 	minResultsToPack = 16
 	// blockBytes is the size of a shared allocation. It is small, because a caller that keeps one key or value keeps
 	// its whole block alive.

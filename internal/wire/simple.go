@@ -11,13 +11,14 @@ import (
 // general encoder.
 
 const (
-	// simpleResultHead encodes the absence of an error, and the flags of an item that was found.
+	// simpleResultHead is how a simple result begins: one byte that means "no error", and a flags byte that means
+	// "found".
 	simpleResultHead = "\x00\x01"
 	// simpleVersionHead is how the encoded version of a last-writer-wins value begins: a length, a format byte and
 	// an empty version vector. The write's timestamp and actor follow.
 	simpleVersionHead = "\x12\x01\x00"
-	// simpleVersionTail is how the encoded version of a last-writer-wins value ends. It encodes the field
-	// Version.Own, which is zero for such a value.
+	// simpleVersionTail is how the encoded version of a last-writer-wins value ends. It encodes a zero Version.Own,
+	// a field that only causal writes use.
 	simpleVersionTail  = "\x00\x00"
 	simpleFloorAt      = len(simpleVersionHead)
 	simpleTailAt       = simpleFloorAt + 16

@@ -27,10 +27,10 @@ import (
 // Invariants:
 //   - Every restorable time from RetentionStart on stays restorable. So does the latest restorable time, however
 //     old it is. This also holds with concurrent pruners, within the limit stated on Pruner.
-//   - No log segment or incremental backup is deleted that a restore to such a time would replay.
-//   - Nothing is deleted unless its replacement was read within the last RetentionGracePeriod. That period is extended
-//     by the time spent reading replacements, whether in one call or in several interrupted calls.
-//   - Pruning leaves nothing that a check would mistake for a lost object.
+//   - Every log segment and incremental backup that a restore to such a time would replay is kept.
+//   - An upload is deleted only if its replacement was read within the last RetentionGracePeriod. Time spent
+//     reading replacements does not count towards that period, even if the reading took several interrupted calls.
+//   - A check of the archive never mistakes a pruned object for a lost one.
 //
 // invariants.go checks all four before the first delete.
 
@@ -54,8 +54,8 @@ type Pruner struct {
 	verifyDuration time.Duration
 	// orphans records when each leftover object of an unfinished upload was first seen, in Unix milliseconds.
 	orphans map[string]int64
-	// placementCopies caches the encryption keys of the duplicate topology uploads that are kept as spares. Each
-	// Prune checks whether a spare uses an old key, and would otherwise have to read its header again.
+	// placementCopies caches the encryption key of each spare copy of the cluster topology in the bucket. The cache
+	// lets Prune check for outdated keys without reading each copy's header again.
 	placementCopies map[Name]encryptionKey
 	// deleted holds the uploads that the last call of Prune deleted.
 	deleted map[Name]bool
@@ -133,13 +133,13 @@ func (c *Catalog) mayBePrunedBy(cluster string) bool {
 	return isNewest && c.CheckNotForked() == nil && !lacksKey
 }
 
-// RetentionStart returns the earliest time that must stay restorable. It guards against two mistakes that would delete
-// history:
+// RetentionStart returns the earliest time that must stay restorable. It guards against two mistakes that would
+// delete history:
 //
-//   - The wall clock jumps ahead. To ignore the jump, the pruner lets no more time pass since its first call than
-//     the monotonic clock shows.
+//   - The wall clock jumps ahead. RetentionStart therefore caps now at the time of its first call plus the time
+//     that has since passed on the monotonic clock.
 //   - A node is started with a shorter retention period, perhaps because the setting was left out. Each log segment
-//     is therefore kept for the period that it was written with.
+//     therefore records its uploader's retention period, and is kept for at least that long.
 //
 // TestAShorterKeepOrALeapOfTheClockPrunesNoHistory in package archiver reproduces both.
 func (p *Pruner) RetentionStart(c *Catalog, now int64) (unixMillis int64) {
@@ -160,11 +160,11 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) (unixMillis int64) {
 	return from
 }
 
-// keepSpareTopologyCopies removes recent duplicates of the cluster topology (Placement uploads) from the list of
-// uploads to delete. They are kept as spares, in case the copy in use gets corrupted.
+// keepSpareTopologyCopies returns the obsolete uploads, except for recent copies of the cluster topology (Placement
+// uploads). Those stay in the bucket as spares, in case the copy in use gets corrupted.
 //
-// A duplicate is not kept if it is defective, or if it uses an old encryption key, which could otherwise never be
-// retired (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
+// A spare must be intact and have the same encryption key as the copy in use, so that old keys can be retired
+// (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
 func (p *Pruner) keepSpareTopologyCopies(
 	ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload,
 ) (rest []Name, err error) {
@@ -234,9 +234,9 @@ func (p *Pruner) verifyReplacementUploads(ctx context.Context, c *Catalog, uploa
 
 // verifyRemainingParts checks the integrity of an upload, resuming where an earlier call stopped.
 //
-// The pruner trusts a verified upload for RetentionGracePeriod, not counting the time spent on verification.
-// Otherwise, in a large archive, the first results would expire before the last upload was read. Time spent on
-// failed reads does count, so that repeated failures cannot keep old results valid forever.
+// A successful check is valid for RetentionGracePeriod. In a large archive, the first checks could expire before
+// the last upload was read, so verifyRemainingParts extends that period by the time that it spends reading. Only
+// successful reads extend it, or repeated failures could keep old checks valid forever.
 func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {
 	v, isBegun := p.partlyVerified[u.Name]
 	if !isBegun {
@@ -249,8 +249,8 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 		p.verifyDuration += run.Since(advancedAt)
 		advancedAt = run.Now()
 	}
+	// Read the header again, because the catalog may have cached it long ago.
 	if _, err := c.remote.ReadHeader(ctx, u.Name); err != nil {
-		// Read the header again, because the catalog may have cached it long ago.
 		return err
 	}
 	err := c.remote.verifyPages(ctx, u, v.parts, func(part int) error {

@@ -16,8 +16,8 @@ import (
 
 // A PointInTimeView is the state of a cluster at one time. It is immutable.
 type PointInTimeView struct {
-	// At is the time up to which records are read. Reached is the time up to which the view contains every write
-	// that a quorum acknowledged.
+	// At is the time that the view shows. Reached, which may be earlier, is the time up to which the view is
+	// complete: it contains every write that a quorum had acknowledged by then.
 	At, Reached int64
 
 	catalog *Catalog
@@ -28,11 +28,12 @@ type PointInTimeView struct {
 	// exact is set if the archive has every quorum write up to the requested time, At. Damage to later objects then
 	// does not affect the view.
 	exact bool
-	// partial is set if the caller accepts an incomplete view. Writes after the time in the field Reached may then
-	// be missing because of damage to the archive.
+	// partial is set if the caller accepts that a damaged archive may lack some of the writes between Reached and
+	// At.
 	partial bool
-	// usesEarliestBase makes the view ignore base backups taken after the time Reached, and replay the log instead.
-	// It is for callers that must see every delete, because a later backup may no longer have the tombstones.
+	// usesEarliestBase makes the view start from a base backup no later than Reached, and replay the log from
+	// there, even if a newer base backup exists. It is for callers that must see every delete, because the newer
+	// backup may no longer have the tombstones.
 	usesEarliestBase bool
 }
 
@@ -59,8 +60,8 @@ func (c *Catalog) ViewAt(cluster string, at, now int64) (*PointInTimeView, error
 	return v, v.checkUploadLagWithinLimit()
 }
 
-// viewIgnoringLaterLoss returns the state at the given time, or the latest state if at is 0. Unlike Catalog.ViewAt, it
-// succeeds even if the archive is known to have lost writes after the last restorable time.
+// viewIgnoringLaterLoss returns the state at the given time, or the latest state if at is 0. Unlike ViewAt, it does
+// not check whether missing, corrupt or overdue uploads leave the view incomplete.
 func (c *Catalog) viewIgnoringLaterLoss(cluster string, at, now int64) (*PointInTimeView, error) {
 	histories, err := c.matchingHistories(cluster)
 	if err != nil {
@@ -91,9 +92,9 @@ func missingWritesError(kind error, cause string, nearest int64) error {
 		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, FormatTime(nearest))
 }
 
-// checkNeededObjectsIntact returns an error if the view may lack records because an object is missing or corrupt.
-// The view is complete up to v.Reached, so only objects that extend past that time matter. If the cluster was
-// restored from an earlier cluster and still depends on its uploads, those are checked too.
+// checkNeededObjectsIntact returns an error if an object that the view may need is missing or corrupt. The view is
+// known to be complete up to v.Reached, so only objects with later data matter. If the cluster was restored from an
+// earlier cluster and still depends on that cluster's uploads, those are checked too.
 func (v *PointInTimeView) checkNeededObjectsIntact(cluster string) error {
 	for _, f := range v.catalog.Defects {
 		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
@@ -264,11 +265,12 @@ func (c *Catalog) viewWithoutSalvage(o RestorePoint) (*PointInTimeView, error) {
 	return v, v.checkNeededObjectsIntact(o.Cluster)
 }
 
-// ViewsCoveringWritesSince returns views that together contain all records written since v's time, including tombstones that
-// later backups have purged.
+// ViewsCoveringWritesSince returns views that together contain all records written since v's time. That includes
+// tombstones that newer base backups no longer have.
 //
-// Each restore creates a new cluster, so the records may be spread over a series of clusters, from v's to the named
-// one. ViewsCoveringWritesSince fails if one of those clusters was restored to a time before v.
+// Each restore creates a new cluster, so the records may be spread over a chain of clusters. The chain begins with
+// v's cluster and ends with the given cluster. ViewsCoveringWritesSince fails if a restore in the chain went back
+// to a time before v.
 func (c *Catalog) ViewsCoveringWritesSince(v *PointInTimeView, cluster string) (views []*PointInTimeView, err error) {
 	at := int64(never)
 	newest := c.History(cmp.Or(cluster, v.history.Cluster))
@@ -331,8 +333,8 @@ func (v *PointInTimeView) ScanTokens(ctx context.Context, tokens []uint64, visit
 	}
 	return v.scan(ctx, tokens[0], tokens[len(tokens)-1], wanted, func(r *replica.KeyRecord) error {
 		if token := lsm.Token(r.Key); !wanted(token, token) {
-			// Skip keys that were not requested but share a page with one that was. Their newest records may be in
-			// pages that were not read.
+			// This key only shares a page with a requested key. Skip it, because its newest record may be in a page
+			// that was not read.
 			return nil
 		}
 		return visit(r)

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// busyAuditInterval is how often a node with recent writes checks that its data is in the bucket. Each check
-	// reads the new headers of all owners, so the interval is multiplied by the cluster's size (its number of
-	// voters).
+	// busyAuditInterval, multiplied by the number of voters, is how often a node with recent writes checks that its
+	// data is in the bucket. Larger clusters check less often because each check reads the headers of every owner's
+	// new uploads.
 	busyAuditInterval = 15 * time.Second
 	// idleAuditInterval, multiplied by the number of voters, is how often a node without recent writes checks that
 	// its data is in the bucket.
@@ -28,9 +28,9 @@ const (
 	// delay between checks grows from minRecheckDelay to maxRecheckDelay.
 	minRecheckDelay = 250 * time.Millisecond
 	maxRecheckDelay = time.Minute
-	// busyFor is how long after a write a node keeps auditing the bucket frequently. An audit decides whether a new
-	// base backup is due, but counts only the writes below the tombstone GC horizon. The horizon normally passes a
-	// write within busyFor.
+	// busyFor is how long after a write a node keeps auditing the bucket frequently. A write can make a new base
+	// backup due, but an audit notices that only once the tombstone GC horizon has passed the write. That normally
+	// happens within busyFor.
 	busyFor = 2 * time.Minute
 	// maxPruningDelay is how long pruning may wait for the renewal of base backups. Without a limit, pruning would
 	// never run under heavy writes, when some base backup is always due.
@@ -50,8 +50,8 @@ type streamAndPlacement struct{ stream, ownershipEpoch uint64 }
 type maintenanceWorker struct {
 	archiver *Archiver
 	wake     run.Signal
-	// auditWanted asks the worker to check the bucket for missing data, because an upload has failed or another
-	// member has uploaded a base backup. Any goroutine may set it.
+	// auditWanted asks the worker to check the bucket for missing data. It is set when a log upload fails, or when
+	// another member reports that the archive lacks data from this node. Any goroutine may set it.
 	auditWanted atomic.Bool
 
 	catalog *archive.Catalog
@@ -79,11 +79,12 @@ type maintenanceWorker struct {
 	// uploadSizeLimit makes backup uploads smaller after uploads have failed.
 	uploadSizeLimit pace.SlowLinkBackoff
 
-	// madeBase means that this node has attempted a base backup that other members may need to hear about. When the
-	// node has nothing left to upload, it lists those members in toNotify and clears the flag.
+	// madeBase is set when this node tries to upload a base backup. It reminds the node to fill in toNotify once it
+	// has nothing left to upload.
 	madeBase bool
-	// toNotify lists the members whose data was not fully archived after this node's new base backup. They have yet
-	// to be told to check the bucket and upload what is missing.
+	// toNotify lists the members that have yet to be told to check the bucket and upload their missing data. The
+	// archive needs each owner's writes since the newest base backup, so this node looks for such members after it
+	// uploads one.
 	toNotify []uint64
 	// remindAt is when to ask lagging members again to upload their logs, or zero if none is lagging.
 	remindAt time.Time
@@ -174,8 +175,8 @@ func (m *maintenanceWorker) auditAndBackfill(ctx context.Context) {
 	reports := m.archiver.collectReports(ctx, v, m.archiver.collector.now())
 	s, err := m.auditBucket(ctx, v, reports)
 	if err == nil && m.auditFailed {
-		// The bucket is reachable again. Clear the old errors from the status now rather than after the backups,
-		// which may take a long time.
+		// The bucket is reachable again. Clear the old errors from the archiver's status right away, because the
+		// upload that follows may take a long time.
 		m.archiver.recordStageResult(stageBackfill, nil)
 		m.archiver.recordStageResult(stageCleanup, nil)
 	}
@@ -203,12 +204,12 @@ func (m *maintenanceWorker) auditAndBackfill(ctx context.Context) {
 	m.prunedAt = run.Now()
 }
 
-// requestUploadsFromMembers asks all members to upload their logs now. Times after the latest backup or epoch
-// change cannot be restored without those logs, and idle members upload rarely. Members whose data was not fully
-// archived after a new base backup (m.toNotify) are also asked to audit the bucket.
+// requestUploadsFromMembers asks all members to upload their logs now, because idle members upload rarely. A
+// restore needs those logs to reach any time after the latest backup or epoch change. The members in m.toNotify are
+// also asked to check the bucket for missing data.
 //
-// If a member still lags, the request is repeated later. waited is the time since the first request, and determines
-// the backoff.
+// If a member still lags, the request is repeated later. The delay grows with waited, the time since the first
+// request.
 func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
 	since := m.archiver.lastAuditResult().since
 	isOwed := false
@@ -282,8 +283,8 @@ func (m *maintenanceWorker) pruneAndCompact(ctx context.Context, v *cluster.View
 	return nil
 }
 
-// addNewCompactionCandidates takes over the log segments that were uploaded since the last call, as candidates for
-// compaction.
+// addNewCompactionCandidates adds the log segments that this node has uploaded since the last call to its
+// candidates for compaction.
 func (m *maintenanceWorker) addNewCompactionCandidates() {
 	m.archiver.mu.Lock()
 	defer m.archiver.mu.Unlock()
@@ -298,8 +299,8 @@ func (m *maintenanceWorker) addNewCompactionCandidates() {
 	m.archiver.mu.newSegments = nil
 }
 
-// compactLogSegments merges inputs, a consecutive part of segments, into one log segment, and deletes the inputs
-// from the bucket. It returns segments with the merged segment in their place.
+// compactLogSegments merges consecutive log segments (inputs) into one, and deletes them from the bucket. It
+// returns the full list (segments), with the inputs replaced by the merged segment.
 func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments, inputs []*archive.Upload) ([]*archive.Upload, error) {
 	compacted, err := m.archiver.Remote.CompactLogSegments(ctx, inputs, m.archiver.newRandomID(), m.newHousekeepingPacer(ctx))
 	if err != nil {

@@ -16,16 +16,16 @@ import (
 )
 
 const (
-	// uploadBytes is the size at which a base or incremental backup stops adding partitions, so that an error
-	// wastes little work. The limit shrinks when uploads are interrupted, and grows again when they take a small
+	// A base or incremental backup is split between partitions into uploads of about uploadBytes, so that an error
+	// wastes little work. Uploads get smaller after an interruption, and larger again when they take a small
 	// fraction of uploadTime.
 	uploadBytes = 256 << 20
 	uploadTime  = 10 * time.Second
 	// basePageBytes is the size of a base backup's pages.
 	basePageBytes = 512 << 10
-	// If the average partition has at least minBytesForBlocks bytes, a base backup copies whole SSTable blocks
-	// instead of individual records. A block that straddles two pages of the backup is stored twice, which is
-	// wasteful for small partitions.
+	// If the average partition has at least minBytesForBlocks bytes, a base backup copies whole SSTable blocks.
+	// Smaller partitions are copied record by record, because too many of their blocks would straddle two pages of
+	// the backup and be stored twice.
 	minBytesForBlocks = 48 << 10
 	// maxRecordsScannedPerPage limits the number of records that one engine scan examines.
 	maxRecordsScannedPerPage = 4096
@@ -40,7 +40,8 @@ type partitionScanner struct {
 	blocks     []byte
 	// gap is set if the backup fills a gap in the archived log.
 	gap *gapBackupPlan
-	// hasOmitted is set if the scan has skipped a record that was written after the gap in the archived log.
+	// hasOmitted is set if this backup fills a gap in the archived log, and has skipped a record that is newer than
+	// the gap. A restore must get that record from the log.
 	hasOmitted bool
 }
 
@@ -75,8 +76,8 @@ func maxUploadBytes(step pace.BackoffLevel) int64 {
 	return int64(size)
 }
 
-// lowerUploadSizeLimit limits the next uploads to half the size at which an upload failed. Otherwise an upload that takes
-// longer than the time between two write bursts or outages would never finish.
+// lowerUploadSizeLimit limits the next uploads to half the size at which an upload failed. Outages and bursts of
+// writes can both interrupt an upload. If they recur often, only a small upload can finish between them.
 func (m *maintenanceWorker) lowerUploadSizeLimit(failedAtBytes int64) {
 	for step := m.uploadSizeLimit.CurrentLevel(); failedAtBytes > 0 && maxUploadBytes(step) > failedAtBytes/2 && !step.IsMax(); step = m.uploadSizeLimit.CurrentLevel() {
 		m.uploadSizeLimit.RecordTimeout(step)
@@ -124,11 +125,12 @@ func (m *maintenanceWorker) uploadPartitions(
 	}
 	s.Through = m.archiver.collector.now()
 	if s.hasOmitted {
-		// Move the backup's end time past the records that the scan skipped as too new. Suppose that a key was set
-		// to x during the gap in the log, and to y afterwards. The scan sees only y and skips it, so the backup has
-		// neither value. If the backup ends after y was logged, every restore that uses it gets y from the log.
+		// This backup fills a gap in the archived log, and has skipped records that are newer than the gap. Wait
+		// until they are logged, and give the backup a later end time. Suppose that a key was set to x during the
+		// gap, and to y afterwards. The scan sees only y and skips it, so the backup has neither value. With the
+		// later end time, every restore that uses the backup gets y from the log.
 		//
-		// The wait fails only if the engine has stopped accepting writes.
+		// AwaitWriteObservers fails only if the engine has stopped accepting writes.
 		_ = s.store.AwaitWriteObservers()
 		s.Through = m.archiver.collector.advanceTime()
 	}
@@ -215,9 +217,8 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 	recordsLeft := maxRecordsScannedPerPage
 	last := uint64(0)
 	if len(s.blocks) > 0 {
-		// The page already holds raw SSTable blocks for a token range. Raise the limits so that the range's
-		// remaining records fit into the same page. Splitting the range over two pages would store some blocks
-		// twice.
+		// Part of this token range is already in the page as raw SSTable blocks. Allow a larger page, so that the
+		// rest of the range fits too. Splitting the range over two pages would store some blocks twice.
 		limit = 8 * basePageBytes
 		recordsLeft = math.MaxInt
 	}
@@ -226,7 +227,8 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 			return rec.Token - 1, nil
 		}
 		if err == nil && rec.Kind == lsm.Causal && horizon > 0 && rec.Max.Stamp > horizon {
-			// Read the key again, because it may have siblings in tables that the scan skipped.
+			// An incremental backup scans only the tables that have writes above the horizon. Read the key again,
+			// because older tables may hold more of its siblings.
 			rec, err = s.store.ReadWithAllSiblings(rec)
 		}
 		if err != nil {

@@ -33,7 +33,7 @@ func DistinctDirs(dirs []string) (distinct []string) {
 	return distinct
 }
 
-// Options holds the fields of kvstore.RestoreOptions that concern the sources.
+// Options holds the fields of kvstore.RestoreOptions that say how to find and check the backups to restore.
 type Options struct {
 	Strict, AllowPartial bool
 	ColdDir              string

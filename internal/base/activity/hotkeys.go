@@ -17,8 +17,8 @@ const (
 	// counted. After that, the sampling rate halves whenever the number of calls doubles, down to 1/maxWeight.
 	exactCalls = 2048
 	maxWeight  = 32
-	// A sampling period ends periodLength after its number of calls reaches exactCalls/2. A quiet node does not
-	// reach exactCalls in that time, so all its calls are counted.
+	// periodLength is how much longer a sampling period lasts once it has seen exactCalls/2 calls. On a quiet node
+	// the period thus ends before sampling would begin, and every call is counted.
 	periodLength = time.Second + timerOffset
 	// timerOffset shifts this file's timers slightly, so that in simulated time they do not fire at the same
 	// instant as other timers.
@@ -71,7 +71,7 @@ type hotKeyEntry struct {
 	text             [report.MaxNameBytes]byte
 }
 
-// A nameKind is a compact form of report.Name.Kind.
+// A nameKind says whether an entry counts the calls on an ordinary key, on a key in a group, or on a whole group.
 type nameKind uint8
 
 const (

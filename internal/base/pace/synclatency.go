@@ -22,7 +22,7 @@ type SyncLatency struct {
 	recent atomic.Int64
 	mu     struct {
 		sync.Mutex
-		// ended and took are the end time and latency of the last recorded write.
+		// These fields hold the end time and the latency of the last synced write that was recorded.
 		ended time.Time
 		took  time.Duration
 	}

@@ -5,11 +5,12 @@ import "time"
 const (
 	// MaxWindow is the maximum number of messages that one transfer has in flight.
 	MaxWindow = 32
-	// A reply indicates a congested link only if its latency exceeds both minQueuedLatency and 1.5 times the lowest
-	// latency seen. Distance alone can explain a latency below minQueuedLatency.
+	// minQueuedLatency is the latency above which a reply may indicate congestion. An idle link to a distant node
+	// can be this slow. To count as congestion, the latency must also exceed 1.5 times the lowest latency seen.
 	minQueuedLatency = 200 * time.Millisecond
-	// maxCPUWait is the additional latency that is tolerated when no CPU is idle. A reply passes through a dozen
-	// goroutines, each of which waits 10 ms for every busy goroutine scheduled before it.
+	// maxCPUWait is the additional latency that is tolerated when no CPU is idle. It is large because a reply
+	// passes through a dozen goroutines, and each may have to wait for several 10 ms time slices of other
+	// goroutines.
 	maxCPUWait = 400 * time.Millisecond
 )
 

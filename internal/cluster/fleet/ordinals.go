@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A StatefulSet scales down by terminating its highest ordinals together, without waiting for their data to move.
-// Owners with persistent volumes therefore belong on the lowest ordinals, and ownership moves back there after a
-// replacement.
+// A StatefulSet scales down by terminating the pods with the highest ordinals together, without waiting for their
+// data to move. With persistent volumes, the data should therefore be on the pods with the lowest ordinals. If a
+// higher pod has taken over from one of them, the data is later moved back.
 
 // minStandbyUptime is how long a spare pod must have been running before it takes over the data of a pod with a
 // higher StatefulSet ordinal. The delay keeps data from moving to a crash-looping pod, and lets pods that start
@@ -83,10 +83,10 @@ func (p *rolePlanner) ownersAreStable(centreMembers []int) bool {
 // ShouldDelayHandover reports whether to postpone the next epoch because it would transfer ownership from stopping
 // pods to pods with higher StatefulSet ordinals.
 //
-// When several low ordinals stop together, usually the whole StatefulSet is stopping, and the higher pods have just
-// not announced it yet. If they became owners and the StatefulSet restarted with fewer pods, their data would be
-// missing. So the data is copied immediately, but ownership changes only when a stopping owner's grace period is
-// running out.
+// When several pods with low ordinals stop together, usually the whole StatefulSet is stopping, and the higher pods
+// have yet to announce it. Making the higher pods owners is then risky: if the StatefulSet restarts with fewer
+// pods, they do not come back. So the data is copied immediately, but ownership changes only when a stopping owner
+// is running out of time to shut down.
 func ShouldDelayHandover(e, next *topology.Epoch, members []Member) bool {
 	if !e.Policy.Persistent {
 		return false

@@ -129,8 +129,9 @@ func (h *Hints) redirectHintsToNewOwners() {
 	}
 }
 
-// redirectOrDropHints scans all stored hints. It redirects the sloppy-quorum hints whose keys have new owners, and
-// drops the remaining hints for former members. It works in batches, and continues after a batch has failed.
+// redirectOrDropHints scans all stored hints. It redirects the sloppy-quorum hints whose keys have new owners. Any
+// other hint is dropped if it is addressed to a former member. The work is done in batches, and continues after a
+// batch has failed.
 func (h *Hints) redirectOrDropHints(v *cluster.View, isFormerMember func(uint64) bool) (failed error) {
 	var keys [][]byte
 	var size int64

@@ -69,8 +69,8 @@ func (m *Mover) AgreeOnEpoch(ctx context.Context, nextEpoch func(*cluster.View) 
 	return m.proposeUntilAgreed(ctx, versionWaitTimeout, nextEpoch, ignoredIDs...)
 }
 
-// proposeUntilAgreed proposes the epochs that nextEpoch returns, until it returns nil or an error. It waits up to
-// versionTimeout to learn that every member's software supports the proposed epoch.
+// proposeUntilAgreed repeatedly calls nextEpoch and proposes the result, until nextEpoch returns nil or an error.
+// versionTimeout limits the wait to learn that every member's software supports the proposed epoch.
 func (m *Mover) proposeUntilAgreed(
 	ctx context.Context, versionTimeout time.Duration, nextEpoch func(*cluster.View) (*topology.Epoch, error), ignoredIDs ...string,
 ) error {
@@ -100,8 +100,8 @@ func (m *Mover) proposeUntilAgreed(
 }
 
 // outdatedSoftwareError returns the error for a change that was refused because some member's software may be too
-// old. The real cause may be members that went down before they announced their versions. So if members are down,
-// the error also advises how to restart them or remove them together.
+// old. A member that went down before announcing its version causes the same refusal. If members are down, the
+// error therefore also explains how to restart them, or how to remove them all in one step.
 func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refused error) error {
 	s := m.pollMembers(ctx, v)
 	if advice := cmp.Or(s.forcedRecoveryAdvice(), s.memberRemovalAdvice()); advice != nil && ctx.Err() == nil {
@@ -135,8 +135,9 @@ func wrapTopologyError(next *topology.Epoch, err error) (*topology.Epoch, error)
 	return next, err
 }
 
-// propagateEpoch polls the members so that they learn this node's epoch. A node that has left the cluster keeps
-// polling until a majority knows the epoch, because the others might otherwise never learn it.
+// propagateEpoch tells the members about this node's epoch, which they learn as a side effect of being polled. A
+// node that has left the cluster keeps polling until a majority knows the epoch, because the others might otherwise
+// never learn it.
 func (m *Mover) propagateEpoch(ctx context.Context) error {
 	epoch := m.cluster.View().Number
 	for {
@@ -150,7 +151,8 @@ func (m *Mover) propagateEpoch(ctx context.Context) error {
 	}
 }
 
-// AbortChanges cancels all unfinished membership changes, and waits briefly for their joining nodes to be removed.
+// AbortChanges cancels all unfinished membership changes. Nodes that were still joining must then leave the
+// cluster, and AbortChanges waits briefly for that.
 func (m *Mover) AbortChanges(ctx context.Context) error {
 	if _, _, err := m.pollForMajority(ctx, nil); err != nil {
 		return err
@@ -170,8 +172,8 @@ func (m *Mover) AbortChanges(ctx context.Context) error {
 		return err
 	}
 	if v := m.cluster.View(); !v.Settled() {
-		// Wait briefly for the joining nodes to be removed. A timeout is not an error, because removing a dead node
-		// takes longer.
+		// Nodes whose join was cancelled must now leave the cluster. Wait briefly for that, but ignore a timeout:
+		// it takes longer if such a node is dead.
 		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(maxPollInterval))
 	}
 	return m.propagateEpoch(ctx)
@@ -222,9 +224,9 @@ func (m *Mover) UpgradeClusterFormat(ctx context.Context) error {
 	return m.propagateEpoch(ctx)
 }
 
-// epochEnablingAutoOwnership returns the epoch that upgrades the cluster to format 4, or nil if it is already
-// upgraded. That format lets the cluster choose by itself which members store data. Only those members vote from
-// then on, so a majority of them must be up.
+// epochEnablingAutoOwnership returns the epoch that upgrades the cluster to format 4, or nil if the cluster is
+// already upgraded. Format 4 lets the cluster choose by itself which members store data. Only members with data
+// vote in that format, so the upgrade requires a majority of them to be up.
 func epochEnablingAutoOwnership(v *cluster.View) (*topology.Epoch, error) {
 	if v.Roles {
 		return nil, nil
@@ -237,9 +239,11 @@ func epochEnablingAutoOwnership(v *cluster.View) (*topology.Epoch, error) {
 	return next, err
 }
 
-// epochEnablingPaxos returns the epoch that upgrades the cluster to format 3, which adds Paxos writes, or nil if it
-// is already upgraded. A member that is down does not block the upgrade. Even if it restarts with older software,
-// it does no harm, because its requests are rejected until it has learned the new epoch.
+// epochEnablingPaxos returns the epoch that upgrades the cluster to format 3, which adds Paxos writes. The result
+// is nil if the cluster is already upgraded.
+//
+// Only a majority of the voters must be up. A member that misses the upgrade and restarts with older software does
+// no harm, because the others reject requests from its outdated epoch.
 func epochEnablingPaxos(v *cluster.View) (*topology.Epoch, error) {
 	if v.Ballots {
 		return nil, nil
