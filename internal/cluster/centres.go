@@ -61,8 +61,8 @@ func (v *View) countVotersInOwnCentre() (n int) {
 }
 
 // updateDataCentreConfinement decides whether this node serves only within its own data centre. The node enters
-// that mode if, since starting, it has reached a majority of the voters there but not of the whole cluster. It
-// leaves the mode once it reaches a cluster-wide majority, or may no longer be a member.
+// that mode if, since starting, it has reached a majority of the voters there but not of the whole cluster. The
+// mode ends when the node reaches a cluster-wide majority, or when its membership is in doubt.
 //
 // A node started from a backup never enters the mode, because its whole centre may have been restored to an old
 // state.
@@ -77,7 +77,7 @@ func (m *membership) updateDataCentreConfinement() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromBackup &&
 			m.cluster.clocks.hasDataCentreQuorum(v) &&
-			m.cluster.clocks.repliesAwaitingStaleDirCheck() == nil // last, as a new reply may show that the directory is stale
+			m.cluster.clocks.repliesAwaitingStaleDirCheck() == nil // Check this last: a new reply may reveal a stale directory.
 	}
 	switch {
 	case confined != m.cluster.IsConfinedToOwnDataCentre():
@@ -87,9 +87,9 @@ func (m *membership) updateDataCentreConfinement() {
 		m.publishView()
 	case confined && !m.cluster.Ready() &&
 		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.RemainingStartupDelay() == 0:
-		// The other data centres are unreachable, so start serving within this one. The wait of two gossip
-		// intervals has let the local members synchronize their clocks. It has also let those that are starting
-		// confine themselves to this centre.
+		// The other data centres are unreachable, so start serving within this one. After two gossip intervals, the
+		// members here have had time to synchronize their clocks and, if they are starting too, to enter the same
+		// mode.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; " +
 			"until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)
@@ -102,8 +102,8 @@ func (m *membership) updateDataCentreConfinement() {
 	}
 }
 
-// hasDataCentreQuorum reports whether the clocks in this node's data centre are enough to establish the time. It
-// requires both of the following:
+// hasDataCentreQuorum reports whether this node can verify its clock using only the members in its own data centre.
+// That requires both of the following:
 //   - A majority of the centre's voters, including at least one other node, has reported its time recently.
 //   - One of those voters is synchronized with the cluster, or all of them agree with the local wall clock.
 func (c *clockMonitor) hasDataCentreQuorum(v *View) bool {

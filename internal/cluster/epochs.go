@@ -100,7 +100,7 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 		return err
 	}
 	if m.shouldLowerJoinFence {
-		// Requests are blocked while a node joins a cluster that has no data, because such a join copies nothing.
+		// A node that joins an empty cluster copies no data, so requests were blocked to keep the cluster empty.
 		// The outcome of the join is now on disk, so unblock them.
 		m.shouldLowerJoinFence = false
 		m.cluster.store.JoinFence.UnblockRequests()
@@ -209,8 +209,7 @@ func (m *membership) shouldRejoin() bool {
 }
 
 // askSeedForEpoch asks the next seed for the current member list if this node cannot reach a majority of the
-// voters. The members that it knows may all have been replaced. It does nothing unless the cluster replaces members
-// automatically.
+// voters, since they may all have been replaced. This applies only to clusters that replace members automatically.
 func (m *membership) askSeedForEpoch() {
 	v := m.cluster.View()
 	seeds := m.seeds.addrs()
@@ -252,9 +251,9 @@ var ErrReopen = wording.Errorf("{close it and open it again|it starts again}, an
 // proposeTimeout is how long ProposeEpoch waits. The topology agent keeps trying after the timeout.
 const proposeTimeout = 2 * time.Second
 
-// ProposeEpoch asks the members to agree on next, which must be derived from v's epoch (see topology.Agent). It returns
-// nil as soon as any newer epoch is installed, even a different one. It returns Timeout after proposeTimeout, but
-// next may still be chosen later.
+// ProposeEpoch asks the members to agree on a new epoch, which must be derived from v's epoch (see topology.Agent).
+// It returns nil as soon as any newer epoch is installed, even a different one. It returns Timeout after
+// proposeTimeout, but the proposal may still be chosen later.
 func (c *Cluster) ProposeEpoch(ctx context.Context, v *View, next *topology.Epoch, ignoredIDs ...string) error {
 	return c.callTopologyAgent(ctx, v, func(now time.Time) (topology.Effects, error) {
 		return c.members.agent.Propose(now, next, ignoredIDs...)
@@ -321,18 +320,19 @@ func (m *membership) isKnownToHaveData(member topology.Member) bool {
 // allowance for clock skew. By then, any call that saw the live value has finished.
 const expiredValueRetention = 10 * time.Second
 
-// maxTombstoneGCLag is how far tombstone GC may fall behind before compactions stop waiting for it and discard the
-// contents of expired values themselves.
+// Tombstone GC normally removes expired records. If it falls behind by maxTombstoneGCLag, compactions free the
+// space instead, by discarding the records' values.
 //
-// Waiting is preferred, because GC checks the expiry against every owner's clock. Also, discarding only the
-// contents leaves empty records behind, which older releases never purge.
+// GC is preferred, because it checks the expiry against every owner's clock. Also, compactions leave empty records
+// behind, which older releases never purge.
 const maxTombstoneGCLag = time.Minute
 
-// A monotonicTimeEstimator estimates the current time without following wall clock jumps. It advances with the monotonic
-// clock, and never falls behind the tombstone GC horizon, a time that every owner's clock has passed.
+// A monotonicTimeEstimator gives a conservative estimate of the current time that ignores wall clock jumps. The
+// estimate advances with the monotonic clock. It also catches up with the tombstone GC horizon, which all owners
+// agree is in the past.
 //
-// On a new node it starts at the wall time on which a majority agrees. After a restart it starts at the GC horizon,
-// because wall clocks may be wrong after a reboot.
+// On a new node, the estimate starts at the wall time on which a majority agrees. After a restart it starts at the
+// GC horizon, even if that is old, because wall clocks may be wrong after a reboot.
 type monotonicTimeEstimator struct{ clock.MajorityTime }
 
 func (e *monotonicTimeEstimator) now(agreed *clock.MajorityTime, horizon time.Time, firstStart bool) time.Time {
@@ -350,14 +350,14 @@ func (e *monotonicTimeEstimator) now(agreed *clock.MajorityTime, horizon time.Ti
 	return e.Time.Add(run.Since(e.At))
 }
 
-// expiredValueCutoff returns a Unix time in milliseconds. Compactions may discard the contents of values that
-// expired before it. To survive a wrong clock, it uses the earliest of the local wall time, the majority's time and
-// a monotonic estimate (rule: deadline-stays).
+// expiredValueCutoff returns a Unix time in milliseconds. If a record expired before that time, compactions may
+// discard its value and leave an empty record. One clock may be wrong, so the result is based on the earliest of
+// three: the local wall clock, the majority's time and a monotonicTimeEstimator (rule: deadline-stays).
 //
-// It returns 0, which discards nothing, in these cases:
+// The result is 0, which discards nothing, in these cases:
 //   - No majority has agreed on the time yet.
-//   - Tombstone GC is keeping up, and will remove the values anyway.
-//   - A member runs an older release, which would hide the emptied records but never purge them.
+//   - Tombstone GC is keeping up, and will remove the records anyway.
+//   - A member runs an older release, which would hide the empty records but never purge them.
 func (m *membership) expiredValueCutoff() (unixMillis int64) {
 	v := m.cluster.View()
 	agreed := m.cluster.clocks.agreed.Load()

@@ -53,7 +53,6 @@ func (b *valueBuffer) release() {
 	b.borrowed = nil
 }
 
-// totalValueBytes returns the size of the values of siblings.
 func totalValueBytes(siblings []vclock.Sibling) (size int) {
 	for i := range siblings {
 		size += len(siblings[i].Value)

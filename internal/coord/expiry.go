@@ -19,11 +19,12 @@ import (
 //   - A node whose clock is behind still returns the value.
 //   - A Paxos write reads the value just before the expiry, and then extends the TTL.
 //
-// So a majority read asks the owners to confirm the expiry before it reports the key as absent. Without that
-// confirmation, the read deletes the value through Paxos (rule: read-expiry).
+// So a majority read asks the owners to confirm the expiry before it reports the key as absent. If they do not
+// confirm it, the read deletes the value through Paxos (rule: read-expiry).
 
-// HasJustExpired reports whether rec, which has no live value, expired so recently that its value could still
-// reappear. If so, a read at the given level must call ConfirmTTLsExpired or DeleteExpired before it answers.
+// HasJustExpired reports whether rec expired so recently that a node with a slow clock, or a call in flight, may
+// still treat it as live. If so, a read at the given level must call ConfirmTTLsExpired or DeleteExpired before it
+// answers. rec must have no live value.
 func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record) bool {
 	mayExpire := rec.Causal || rec.Deadline > 0
 	if !mayExpire || level == Strong || !c.store.Place().Strong() || !defences.ReadExpiry {
@@ -37,9 +38,9 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		// write. The expired value therefore cannot reappear.
 		return false
 	}
-	// Do not confirm the expiry of a last-writer-wins value that was written without a majority, as at consistency
-	// level One. Such a value is allowed to reappear briefly. If the confirmation failed, the read would delete the
-	// value through Paxos, and could overwrite newer writes that only a minority holds.
+	// A last-writer-wins value that was written without a majority, as at consistency level One, is allowed to
+	// reappear briefly after it expires. Preventing that can take a delete through Paxos, which could overwrite
+	// newer writes that only a minority holds.
 	if !rec.Causal && !rec.Dot.Strong() && paxos.RetryClassOfWrite(rec.Dot) == paxos.LowLevel {
 		return false
 	}
@@ -59,8 +60,8 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 	}
 	oldest, newest, _ := vclock.EncodedDots(rec.Value) // The read has already validated the encoding.
 	if oldest == newest {
-		// The record has a single value, so its expiry cannot uncover an older sibling. This shortcut saves
-		// decoding most counters.
+		// The record has a single value, so its expiry cannot uncover an older sibling. There is no need to decode
+		// it.
 		return false
 	}
 	set, _ := rec.Set()
@@ -98,8 +99,8 @@ func (c *Coordinator) levelNeedsMajority(key string, level Level) bool {
 	return level.NeedsMajority(len(v.Ring.Owners(v.Partition(unsafeKeyBytes(key)))))
 }
 
-// DeleteExpired deletes through Paxos the expired value that a read found, and returns the key's resulting record.
-// It keeps the value if a concurrent write has replaced it or extended its TTL.
+// DeleteExpired uses Paxos to delete the expired value that a read found, and returns the key's resulting record.
+// It deletes nothing if a concurrent write has replaced the value or extended its TTL.
 func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetResult) (GetResult, error) {
 	deadline, err := c.life.CallDeadline(ctx)
 	if err != nil {
@@ -109,9 +110,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		// Delete a last-writer-wins value with the lowest possible Paxos ballot, which is what readOnly selects.
-		// The ballot becomes the delete's timestamp, and a higher timestamp could overwrite puts that came after
-		// the expired value.
+		// The Paxos ballot becomes the delete's timestamp. For a last-writer-wins value, a high ballot could
+		// therefore overwrite later puts. Mark the call as readOnly, although it deletes, to get the lowest
+		// possible ballot.
 		call.readOnly = !read.Causal
 		// If a later write replaces the key, it does not matter whether this delete took effect first. Report
 		// success in that case, instead of an unknown outcome.
@@ -134,8 +135,8 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 // For a causal value, the delete normally removes only the siblings that were read, so that concurrent writes
 // survive.
 //
-// The exception is a CRDT that is still stored next to the siblings that a Paxos write merged into it
-// (rule: replace-when-chosen). Deleting only the CRDT could make those siblings visible again, so the delete overwrites
+// There is one exception. After a Paxos write has merged siblings into a CRDT, the originals may still be stored
+// (rule: replace-when-chosen). Deleting only the CRDT could make them visible again, so the delete then overwrites
 // the whole record.
 func decideToDeleteIfExpired(prepared *paxos.PrepareResult, now time.Time) strongCallIntent {
 	d := decideToWriteNoValue(prepared.Set, now, nil)

@@ -18,12 +18,13 @@ import (
 
 var errOverwritten = errors.New("newer writes have overtaken what was read")
 
-// readRepair writes a read's merged record to the stale targets, and waits until enough targets hold it. Otherwise
-// one read could see a partly replicated write and the next read miss it (invariant I4).
+// readRepair writes a read's merged record to the stale targets, and waits until enough targets hold it. Waiting
+// ensures that once a read has returned a write, the next read sees it too (invariant I4).
 //
 // mustReread asks the caller to repeat the read, in two cases:
 //   - The repair has not succeeded, but an unreachable owner has reconnected and can take part in a retry.
-//   - The repair took so long that an owner could have lost the record and returned to service without it.
+//   - The repair took so long that the read's answers may be outdated. An owner that had the record could since
+//     have lost its data and recovered without the record.
 //
 // The error is errPreempted if a Paxos ballot may replace the record, and errOverwritten if a newer write arrived
 // before the repair.
@@ -73,7 +74,7 @@ func (c *Coordinator) readRepair(
 		call.earlierResponders = math.MaxUint64
 	}
 	out := call.send(ctx, v, &replica.Request{Key: unsafeKeyBytes(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
-	f.Unknown = false // A failed read repair has no unknown outcome, because it only copies an existing write.
+	f.Unknown = false // The repair only copies an existing write, so never report "may have been applied".
 	if out.Verdict == replica.Restamp && out.overwritten {
 		read.repairResponders = out.responders
 		return false, errOverwritten
@@ -98,15 +99,16 @@ var errPossiblyPurged = errors.New("holds a value that another owner has deleted
 // ownerUIDs is a set of owners that a read may exclude from its next attempt.
 type ownerUIDs []uint64
 
-// addHoldersAndCheckQuorum adds to d the owners that returned a possibly deleted value, and checks whether d now
-// forms a quorum. holders is a bit mask over targets.
+// addHoldersAndCheckQuorum checks whether a quorum of owners holds a value that may have been deleted. The bit mask
+// holders selects the targets that returned the value in this attempt of the read. d accumulates them over all
+// attempts.
 //
-// A value is possibly deleted if it is old and another owner has no record of the key. That owner may have purged
-// the tombstone, and read repair would undo the delete. So a read returns the value only if a majority already
-// holds it (rule: disputed).
+// An old value may have been deleted if another owner has no record of the key. That owner may have purged the
+// tombstone, and read repair would undo the delete. So a read returns the value only if a majority already holds it
+// (rule: disputed).
 //
-// Without a quorum, mustReread tells the caller to ask the remaining owners. If that adds no owner to d, the result
-// is an error.
+// Without a quorum, mustReread tells the caller to ask the remaining owners. If a repeated attempt finds no new
+// holder, the result is an error.
 func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders uint64, quorum replica.Need, f *QuorumFailure) (mustReread bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
@@ -129,9 +131,9 @@ func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders u
 	return false, errs.Unavailable
 }
 
-// ownersToSkipOnRetry returns the owners that a read's next attempt should not ask. It returns all of d if the
-// other live owners can form a quorum. Otherwise it returns nil, and the read asks the owners in d again, in case
-// their answers have changed.
+// ownersToSkipOnRetry decides whether a read's next attempt can leave out the owners listed in d. It returns them
+// if the other live owners can form a quorum. Otherwise it returns nil, and the read asks them again, in case their
+// answers have changed.
 func (d ownerUIDs) ownersToSkipOnRetry(targets []cluster.Target, need replica.Need) (uids []uint64) {
 	if len(d) == 0 {
 		return nil

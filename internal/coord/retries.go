@@ -56,7 +56,7 @@ type retryState struct {
 	pauseForRival time.Duration // how long to wait before the next ballot, so that a competing proposer can finish
 
 	// hadCancelledBatch is set once a batch of calls was abandoned because one of its callers gave up or timed out.
-	// Later batches are then sent as long as any caller still waits.
+	// Later batches are abandoned only if no caller is left, so that a busy key still makes progress.
 	hadCancelledBatch bool
 
 	onlyNoOp bool // the last batch had nothing to write
@@ -64,9 +64,8 @@ type retryState struct {
 	// only proposes the stored value again prefers such a ballot. With the current time as its ballot, the old
 	// value would overwrite concurrent writes.
 	lowBallots int
-	// lowAbove is the timestamp that even a low Paxos ballot must exceed: the highest one known to be stored or
-	// promised for the key. A proposer with nothing new to write stays just above it, because a proposal overwrites
-	// the writes that are older than its ballot.
+	// lowAbove is the highest timestamp known to be stored or promised for the key. A proposer with nothing new to
+	// write picks a Paxos ballot just above it, because a higher ballot could overwrite concurrent writes.
 	lowAbove uint64
 	// released is the last Paxos ballot that the proposer withdrew in order to retry with a lower one. A proposal
 	// overwrites writes with timestamps below its ballot, so a proposer with nothing new to write keeps its ballot
@@ -173,8 +172,8 @@ func (p *paxosPhaseRunner) runPaxosPrepare(b *paxosBatch) (err error) {
 		err = errPreempted
 		q.oneWayLatency = furthest / 2
 	case b.refusedBy != 0:
-		// The ballot, a timestamp, was outdated by the time it reached the owners. Estimate the one-way delay as
-		// half a round trip, so that the next ballot can be that far in the future.
+		// An owner refused the ballot because it had already seen a later timestamp. Estimate the time in transit
+		// as half a round trip, so that the next ballot can be that far in the future.
 		q.oneWayLatency = max(q.oneWayLatency, min(took, furthest)/2)
 	}
 	q.hasPrepared = true
@@ -204,17 +203,17 @@ func (r *retryState) recordRefusedPrepare(higherBallot uint64) {
 	if higherBallot != r.released {
 		r.lowAbove = max(r.lowAbove, higherBallot)
 	}
-	// If another node is competing for the key, use the current time as the next Paxos ballot, because a low ballot
-	// would keep losing. Also, calls that had nothing to write may have to write once the other node has changed
-	// the value. They would then need a current ballot anyway.
+	// A batch that writes nothing normally retries with the lowest possible Paxos ballot. That would keep losing to
+	// a competing node, so switch to the current time. The batch may need such a ballot anyway, because its calls
+	// may decide to write once the competitor has changed the value.
 	if r.onlyNoOp && higherBallot > r.released && !r.returnedToCurrentTime {
 		r.onlyNoOp = false
 		r.returnedToCurrentTime = true
 	}
 }
 
-// adjustNextBallot records why batch b must be retried, if step is a retry, so that the next Paxos ballot avoids
-// the same problem. For example, the ballot may have been too low for a write, or its lease too short.
+// adjustNextBallot updates the retry state from the action chosen for batch b, so that the next Paxos ballot does
+// not fail in the same way. For example, b's ballot may have been too low for a write, or its lease too short.
 func (r *retryState) adjustNextBallot(b *paxosBatch, step paxos.BatchAction) {
 	r.onlyNoOp = false
 	switch step {

@@ -16,10 +16,12 @@ import (
 // A targetBuffer lets a call list a typical number of targets without allocating.
 type targetBuffer [8]cluster.Target
 
-// chooseTargets returns which of the partition's owners to ask, and the quorum that the consistency level f.Level
-// requires. It reuses dst, records the numbers of required and live owners in f, and fails if too few are up. At
-// the consistency levels LocalOne and LocalQuorum, a read stays in this data centre, but a write still goes to all
+// chooseTargets returns the owners of the partition that a call should ask, and the quorum that it needs. It fails
+// if too few are up. At LocalOne and LocalQuorum, a read stays in this data centre, but a write still goes to all
 // owners.
+//
+// f supplies the call's operation and consistency level, and receives the numbers of required and live owners for
+// error reports. The result reuses dst.
 func chooseTargets(v *cluster.View, partition int, f *QuorumFailure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	targets := v.Targets(dst, partition)
 	moving := v.Moving(partition)
@@ -73,9 +75,8 @@ func haveSameOwners(v *cluster.View, partition, otherPartition int) bool {
 	return true
 }
 
-// chooseTargetsToAskFirst returns how many targets a read asks at first. Now and then it also includes an owner that is
-// marked as slow, moving it forward in targets, to find out whether it has recovered. The read does not wait for
-// that owner.
+// chooseTargetsToAskFirst returns n such that a read starts by asking targets[:n]. Occasionally it moves one extra,
+// slow owner into that prefix, to test whether the owner has recovered. The read does not wait for that owner.
 func chooseTargetsToAskFirst(targets []cluster.Target, need replica.Need, partitionMoving bool, now time.Time) (initialTargetCount int) {
 	switch {
 	case partitionMoving:
@@ -146,7 +147,7 @@ func sortHealthyFirst(targets []cluster.Target) {
 	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(class(&a), class(&b)) })
 }
 
-// uidsOf returns the UIDs of the targets in targetMask.
+// uidsOf returns the UID of each targets[i] for which bit i of targetMask is set.
 func uidsOf(targets []cluster.Target, targetMask uint64) (uids []uint64) {
 	for i, t := range targets {
 		if targetMask>>i&1 == 1 {
@@ -166,8 +167,8 @@ func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (targe
 	return targetMask
 }
 
-// unresponsiveTargetMask returns a bit mask of the owners that are not worth waiting for when a read tries a second
-// quorum. These are the owners that are down or silent. Owners that often stall are included too, if a quorum
+// unresponsiveTargetMask returns a bit mask of the owners that a read should not count on when it retries. These
+// are the owners that are down or have missed a health probe. Owners that often stall are included too, if a quorum
 // remains without them.
 func unresponsiveTargetMask(targets []cluster.Target, need replica.Need) uint64 {
 	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.IsSlowOrUnresponsive() })
@@ -190,8 +191,8 @@ func timeoutForAskingOtherOwners(targets []cluster.Target, need replica.Need, de
 }
 
 // While a partition moves, a call needs a quorum of both the old and the new owners (rule: joint-quorum). A new
-// owner may answer reads before it has all the data, because the old owners supply the value. Its answer confirms
-// that the move is still in progress, and thus that the old owners are still up to date.
+// owner may answer reads before it has all the data, because the old owners supply the value. Reads ask the new
+// owners in order to detect a move that has already ended, after which the old owners may be out of date.
 
 // oldAndNewOwners returns bit masks of the targets that own the partition before and after its move.
 func oldAndNewOwners(targets []cluster.Target) (oldOwnerMask, newOwnerMask uint64) {
@@ -208,8 +209,8 @@ func oldAndNewOwners(targets []cluster.Target) (oldOwnerMask, newOwnerMask uint6
 
 func isNewOwner(t cluster.Target) bool { return t.Incoming }
 
-// jointQuorum returns the answers that the call f requires from both the old and the new owners of a moving
-// partition.
+// jointQuorum returns the quorum for a call on a moving partition. Both the old and the new owners must satisfy the
+// call's consistency level, f.Level.
 func jointQuorum(f *QuorumFailure, targets []cluster.Target) (replica.Need, error) {
 	before, after := oldAndNewOwners(targets)
 	switch {
@@ -224,8 +225,8 @@ func jointQuorum(f *QuorumFailure, targets []cluster.Target) (replica.Need, erro
 }
 
 // chooseJointTargets plans a call on a moving partition, which needs a quorum of both its old and its new owners.
-// It moves a minimal sufficient set of targets to the front, and returns the required answers for that order. It
-// prefers nodes that are both old and new owners, because they count towards both quorums.
+// It reorders the targets so that a minimal set satisfying both quorums comes first, preferring nodes that count
+// towards both. The returned Need refers to the targets by their new positions.
 func chooseJointTargets(f *QuorumFailure, targets []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	if f.Level.isLocal() && f.isRead() {
 		targets = slices.DeleteFunc(targets, isInOtherDataCentre)
@@ -262,8 +263,8 @@ func AskOrderDuringMove(t *cluster.Target) (sortKey int) {
 	return 0
 }
 
-// copiesRequiredForRead returns which targets must hold a record before a read returns it: a majority if the level needs a
-// majority, and otherwise none (rule: write-back).
+// copiesRequiredForRead returns how many owners must hold a record before a read may return it. A read that needs
+// answers from a majority also needs copies on a majority. Weaker reads have no requirement (rule: write-back).
 //
 // During a partition move this applies to both the old and the new owners. New owners are exempt if the record is
 // older than the tombstone GC horizon, because all old owners have it and will stream it to them.

@@ -25,8 +25,9 @@ type BatchSummary struct {
 
 	// CanSkipAccept is set if all calls can be answered from the result of the prepare, without an accept phase.
 	CanSkipAccept bool
-	// HasTimestampsForNoOp is set if the ballot is high enough to propose the key's current values again. Each
-	// value then gets a new timestamp of its own, which must lie between the key's newest write and the ballot.
+	// HasTimestampsForNoOp is set if the ballot is high enough for a no-op proposal, which commits the key's
+	// current values by writing them again. Each value needs its own timestamp between the key's newest write and
+	// the ballot.
 	HasTimestampsForNoOp bool
 	// CanUseLowBallot is set if the batch may retry with a ballot just above the key's newest write, instead of one
 	// derived from the current time. It is false after too many such attempts have failed.
@@ -61,11 +62,11 @@ const (
 	BatchSendNoOp
 )
 
-// NeedsNewBallot reports whether the step gives up the current ballot, so that the batch's calls must start over
+// NeedsNewBallot reports whether the action gives up the current ballot, so that the batch's calls must start over
 // with a new prepare.
 func (s BatchAction) NeedsNewBallot() bool { return s < BatchAnswer }
 
-// RunsAcceptPhase reports whether the step runs the accept phase, which sends a record to the owners.
+// RunsAcceptPhase reports whether the action asks the owners to accept a record.
 func (s BatchAction) RunsAcceptPhase() bool { return s > BatchAnswer }
 
 // NextAction returns the action that the batch must take.

@@ -37,8 +37,9 @@ type peerRepairState struct {
 	// anti-entropy. They are separate because missed writes are urgent: the node is not ready until it has them.
 	requested, routine antiEntropyPass
 	deletes            missedDeletesProgress
-	// harmlessDifferences remembers checksum mismatches that turned out to be false alarms, because the records were
-	// equal. As long as the two checksums differ by the same amount, the partition need not be compared again.
+	// harmlessDifferences remembers the partitions whose checksums differed although their records were equal. For
+	// each, it stores the peer's checksum minus this node's. The partition need not be compared again until that
+	// number changes.
 	harmlessDifferences checksumDifferences
 	lastRoutineAt       time.Time
 	// postponements counts how many times in a row periodic anti-entropy was postponed to let hinted handoff
@@ -114,14 +115,14 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 		return
 	}
 	// On a busy node, let hinted handoff finish first. It delivers the same records more cheaply, and anti-entropy
-	// would take bandwidth from it. Do not wait after a recovery, which has already fetched most of the hinted
-	// records.
+	// would take bandwidth from it. A node that has just recovered from data loss does not wait, because it has
+	// already fetched most of those records.
 	hintsGoFirst := purpose != afterRecovery && r.isReceivingHints() && r.store.Throttle.IsBusyWithClients()
 	if hintsGoFirst && peer.requestPostponements < maxPostponements {
 		peer.requestPostponements++
 		if x.remaining.From == 0 {
-			// The repair has made no progress yet, so discard its plan. The next plan then includes the repair
-			// requests that arrive during hinted handoff.
+			// The anti-entropy pass has made no progress yet, so discard it. The next pass then also covers the
+			// repair requests that arrive during hinted handoff.
 			*x = antiEntropyPass{}
 		}
 		return
@@ -157,9 +158,8 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
-		// The loop below records a checksum mismatch as harmless if all the partition's records turn out to be
-		// equal. Exclude the first partition, because this run may resume in its middle and compare only some of
-		// its records.
+		// The comparison may resume in the middle of this partition, and so see only some of its records. Even if
+		// those are all equal, the loop below must not dismiss the partition's checksum mismatch as a false alarm.
 		delete(found, first)
 	}
 	if x.isDone() {
@@ -244,8 +244,8 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, peerUID uint64) (finished
 	return finished
 }
 
-// omitsPartitionSharedWithPeer reports whether the anti-entropy request chunk omits a partition in shared, the partitions
-// that this node and its peer both own. Partitions before the starting token, chunk.From, do not count.
+// omitsPartitionSharedWithPeer reports whether the chunk leaves out any partition that both this node and its peer
+// own. It ignores partitions before the chunk's starting token.
 func omitsPartitionSharedWithPeer(v *cluster.View, chunk ExchangeChunk, shared ring.Set) bool {
 	skipped := shared.Without(chunk.Partitions).List()
 	return skipped != nil && int(skipped[len(skipped)-1]) >= v.Ring.Partition(chunk.From)
@@ -290,8 +290,8 @@ type repairRequest struct {
 	behindLocalOwners bool
 }
 
-// unknownTimestamp stands in for the time of missed writes while this node cannot trust its clock, because it has
-// not compared the clock with its peers yet. Their repair waits until a real timestamp is filled in.
+// unknownTimestamp is the placeholder for a repair request's timestamp until this node has checked its clock
+// against its peers. Such a request cannot be served until it gets a real timestamp.
 const unknownTimestamp = math.MaxUint64
 
 // needsExchangeWith reports whether anti-entropy with the peer is still needed and can run now. Anti-entropy
@@ -322,8 +322,8 @@ func (rs *repairRequests) recordMissedWrites(partition int, maxTimestamp uint64,
 	rs.pendingAge.Update(run.Now(), true)
 }
 
-// fillInUnknownTimestamps sets the timestamp upTo on the repair requests that have none. Requests get no timestamp
-// until this node's clock has been checked against its peers.
+// fillInUnknownTimestamps gives a timestamp to the repair requests that were created before this node had checked
+// its clock against its peers. upTo must be an upper bound on the timestamps of the missed writes.
 func (rs *repairRequests) fillInUnknownTimestamps(upTo uint64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -421,8 +421,8 @@ func (r *Repair) loadRepairRequests() {
 	}
 }
 
-// maxPossibleWriteTimestamp returns an upper bound on the timestamps of all writes so far. It returns unknownTimestamp until
-// this node's clock has been checked.
+// maxPossibleWriteTimestamp returns an upper bound on the timestamps of all writes so far. It returns
+// unknownTimestamp until this node has checked its clock against its peers.
 func (r *Repair) maxPossibleWriteTimestamp() uint64 {
 	if !r.cluster.HasComparedClockWithPeers() {
 		return unknownTimestamp

@@ -112,9 +112,9 @@ type outgoingExchange struct {
 	// bytesPerToken is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
 	bytesPerToken int
 	result        ExchangeResult
-	// timeoutStep is the backoff level that sets the timeout of messages with records. It must not grow during a
-	// session. The peer derives the session's idle timeout from the previous message's timeout, so a slower message
-	// could find the session closed.
+	// timeoutStep determines the timeout of messages that carry records. It must not grow during a session, because
+	// the peer decides from one message how long to wait for the next. A slower message could find the session
+	// closed.
 	timeoutStep pace.BackoffLevel
 	allowance   *pace.SlowLinkBackoff
 }
@@ -209,8 +209,9 @@ func (r *Repair) newestTimestampToCompare() uint64 {
 	return r.store.Clock.TimestampAtNowPlus(-r.life.MaxClockOffset - cutoffMargin)
 }
 
-// run performs the anti-entropy session, and lowers x.Hi to the last token that it finished. If the transfer fails
-// partway, run returns nil to keep the progress. A persistent error then surfaces in the next session.
+// run performs the anti-entropy session. If the transfer fails partway, run reports success for a shorter token
+// range, by lowering x.Hi to the last token that it finished. The next session resumes there, and reports the error
+// if it persists.
 func (x *outgoingExchange) run(requested ring.Set) error {
 	defer x.endSession()
 	own, opened, err := x.openSession(requested)
@@ -364,8 +365,8 @@ func (x *outgoingExchange) findDifferingTokens(own recordDigests, opened *replic
 func (x *outgoingExchange) hasRecordArrivedSinceScan(d merkle.Difference, salt merkle.Salt) (arrived bool) {
 	x.repair.store.Engine().Latest(d.Token, func(r lsm.Record) {
 		if r.Kind == lsm.Causal && len(r.Value) > maxVersionBytes {
-			// Do not hash such a large record, because writers are blocked during this callback. The record then
-			// counts as still missing.
+			// Hashing such a large record would take too long, because writers are blocked during this callback.
+			// Treat the record as if it had not arrived.
 			return
 		}
 		kr := replica.KeyRecord{Key: r.Key, Record: store.ToReplicaRecord(r)}

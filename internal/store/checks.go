@@ -22,20 +22,21 @@ type writeID struct {
 type (
 	// writeSubmittedFact records that some node has submitted the write to its WAL.
 	writeSubmittedFact writeID
-	// valueHashMapKey is the map key for the hash of a write's value, which must be the same at all replicas.
+	// valueHashMapKey is the key under which a simulation records the hash of a write's value, to check that all
+	// replicas receive the same value.
 	valueHashMapKey writeID
 	// writeWasNewestFact records that a write was at some point the newest version at an owner.
 	writeWasNewestFact struct {
 		store *Store
 		writeID
 	}
-	// paxosBuiltOnWriteFact records that Paxos built on this write, and that the result became the newest version
-	// at a replica.
+	// paxosBuiltOnWriteFact records that a Paxos write was computed from this plain write's value, and became the
+	// newest version at a replica.
 	paxosBuiltOnWriteFact writeWasNewestFact
 	// supersededOnArrivalFact records that a replica already had a newer version of the key when the write arrived.
 	supersededOnArrivalFact writeWasNewestFact
-	// newestWriteMapKey is the map key for a replica's newest non-causal write to a token. The map key changes
-	// after each data loss or epoch change, because either may remove that write.
+	// newestWriteMapKey is the key under which a simulation records a replica's newest non-causal write to a token.
+	// Tracking starts afresh after each data loss or epoch change, because either may remove that write.
 	newestWriteMapKey struct {
 		store      *Store
 		generation EpochAndLossCount

@@ -16,12 +16,12 @@ const (
 	// savedUnarchivedBounds as JSON.
 	keyLogFloors = "archive/floors"
 	// keyLateWrite is the prefix of the system keys that record the arrival of writes with old timestamps, such as
-	// delivered hints. The suffix gives the age: after a crash, "archive/late/10" makes the upload to the archive
-	// begin 2^10 timestamp units earlier.
+	// delivered hints. The suffix gives the age. For example, "archive/late/10" means that an unarchived record's
+	// timestamp may be up to 2^10 below the saved UnarchivedTimestampBound.
 	keyLateWrite = "archive/late/"
-	// maxLogFloors limits the length of UnarchivedTimestampBounds.saved, which has one entry per stream while the
-	// archive has a gap. At the limit the second oldest entry is dropped, because the oldest says how far back the
-	// gap reaches.
+	// maxLogFloors limits the number of saved UnarchivedTimestampBounds. While the archived log has an unfilled
+	// gap, each new log stream adds one. At the limit the second oldest is dropped, because the oldest says how far
+	// back the gap reaches.
 	maxLogFloors = 8
 )
 
@@ -40,15 +40,14 @@ type UnarchivedTimestampBound struct {
 // upload after a crash (rule: archive-gap). The tombstone GC horizons could serve as such bounds, but they stop
 // advancing while an owner is down.
 //
-// Hinted handoff or repair may later write a record that is older than a saved bound. The same WAL batch then also
-// writes a marker, from which LoadFromDisk learns how far to lower the bound. The marker is a system key. Its
-// version is the value of the field threshold, and its name says how much older the record is, rounded up to a
-// power of two.
+// Hinted handoff or repair may later write a record that is older than a saved bound. A system key is then added to
+// the same WAL batch as a marker. The key's name tells LoadFromDisk how far to lower the bounds, as a power of two.
+// The key's version tells it which bounds to lower: those at or below that timestamp.
 type UnarchivedTimestampBounds struct {
 	store *Store
-	// threshold is the timestamp up to which an incoming record counts as late. After a crash, the node archives
-	// only recent records, so a late record needs a marker on disk to be included. threshold never decreases, and
-	// no saved bound exceeds it.
+	// threshold is a timestamp that never decreases, and is at least as high as every bound in saved. The upload
+	// after a crash could overlook a new record at or below it, so such a record is stored with a marker (see
+	// appendLateWriteMarker).
 	threshold atomic.Uint64
 
 	saving run.Semaphore // guards saved
@@ -56,14 +55,14 @@ type UnarchivedTimestampBounds struct {
 }
 
 type savedUnarchivedBounds struct {
-	// Starts is the node's start count when this struct was saved. Only the very next start may trust the timestamp
-	// bounds. A run in between may have stored older records without lowering the bounds.
+	// Starts is how many times the node had been started when it saved the timestamp bounds. They are valid for one
+	// restart only, because a process that did not load them may have stored older records without lowering them.
 	Starts uint64
 	Floors []UnarchivedTimestampBound
 }
 
-// LoadFromDisk loads the lower bounds on the timestamps of the records that were still unarchived when the node stopped.
-// It returns them oldest first, or nil if they cannot be trusted. Call it before the first write.
+// LoadFromDisk returns the saved bounds, oldest first, or nil if they cannot be trusted. They tell a restarted node
+// how old its unarchived records can be. Call it before the first write.
 func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 	s := l.store
 	l.saving.Lock()
@@ -74,8 +73,8 @@ func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 		return nil
 	}
 	l.saved = state.Floors
-	// Save the loaded timestamp bounds under this run's start count, or the next start would ignore them. A failure
-	// is safe, and only makes the node upload more after a crash.
+	// Saved bounds are valid for one restart only, so save them again for the next. A failure is safe, and only
+	// makes the node upload more after a crash.
 	_ = l.writeLocked()
 
 	floors := slices.Clone(l.saved)
@@ -94,17 +93,19 @@ func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 	return floors
 }
 
-// RaiseLateWriteThreshold makes every future write with a timestamp up to stamp leave a marker on disk, so that it
-// is still archived after a crash. It then waits until the archiver has seen all earlier writes. Call it before
-// passing stamp to Save. It must not be called concurrently.
+// RaiseLateWriteThreshold makes the store leave a marker on disk whenever it writes a record with a timestamp up to
+// stamp. The marker ensures that the upload after a crash includes that record. The call then waits until the
+// archiver has seen all earlier writes. Call it before passing stamp to Save. It must not be called concurrently.
 func (l *UnarchivedTimestampBounds) RaiseLateWriteThreshold(stamp uint64) error {
 	l.threshold.Store(max(l.threshold.Load(), stamp))
 	return l.store.AwaitWriteObservers()
 }
 
-// Save durably records a lower bound on the timestamps of unarchived records, replacing any earlier bound for
-// bound.Stream. The caller must call RaiseLateWriteThreshold(bound.Stamp) before it chooses the log position
-// bound.Through. Each record below the bound is then either in the archived log or noted on disk.
+// Save durably records how old this node's unarchived records can be. It replaces any earlier bound for the same
+// log stream.
+//
+// Call RaiseLateWriteThreshold(bound.Stamp) first, and only then choose the log position bound.Through. An older
+// record that is written after that position then leaves a marker, which makes LoadFromDisk lower the bound.
 //
 // Save does nothing if the node is missing data, or has lost any since the caller called Store.EpochAndLossCount.
 // Recovery bypasses the WAL, so it could store a record older than the bound without anyone noticing.
@@ -142,8 +143,8 @@ func (l *UnarchivedTimestampBounds) writeLocked() error {
 }
 
 // appendLateWriteMarker appends a marker to batch if any record in the batch has a timestamp at or below threshold.
-// After a crash, the node normally uploads only newer records to the archive. The marker says how much further back
-// that upload must begin. The caller must be registered in Store.barrier as a write in progress.
+// After a crash, the node would assume that such old records are already archived. The marker notes their age, so
+// that they are uploaded too. The caller must be registered in Store.barrier as a write in progress.
 func appendLateWriteMarker(batch []lsm.Record, threshold uint64) []lsm.Record {
 	lowest := threshold + 1
 	for i := range batch {

@@ -34,9 +34,9 @@ type LocalRecord struct {
 	MayHaveExpired bool
 }
 
-// MayBeChangedByPaxos reports whether an unfinished Paxos round may still change the record, so that a quorum read
-// must resolve it first. The record may be a proposal that no majority accepted. It may also be a write that a
-// proposer has not seen, and will overwrite by proposing the key's previous value again.
+// MayBeChangedByPaxos reports whether an unfinished Paxos round may still change the record. A quorum read must
+// resolve such a round first. For example, the record may be a proposal that no majority accepted. Or a proposer
+// that has not seen the record may be about to overwrite it with the key's previous value.
 func (c *LocalRecord) MayBeChangedByPaxos() bool {
 	return c.NeedsConfirmationForRead(&replica.Request{})
 }
@@ -56,9 +56,8 @@ func (c *LocalRecord) NeedsConfirmationForRead(q *replica.Request) bool {
 	if (c.Contested && defences.ContestedReads) || (c.Missed && !q.Repair) {
 		return true
 	}
-	// A value proposed by Paxos is final only once a majority has accepted it. Confirm it if the key has an
-	// unfinished Paxos round. A promise that was discarded during the read may have belonged to such a round, so it
-	// counts too.
+	// A value proposed by Paxos is final only once a majority has accepted it, which is in doubt while the key has
+	// an unfinished Paxos round. If a promise was discarded during the read, assume that there is such a round.
 	return (c.Contested || c.PromiseDropped) && paxos.HasValueProposedByPaxos(&c.Record)
 }
 
@@ -209,7 +208,7 @@ func (s *Store) ReadWithDeadline(key []byte, deadline time.Time) (c LocalRecord,
 // IsDiskResponsive reports whether a disk read that begins now can be expected to finish soon.
 func (s *Store) IsDiskResponsive(now time.Time) bool { return s.Throttle.Reads.IsDiskResponsive(now) }
 
-// ReadWithAllSiblings reads the complete record for a result of ScanAbove, which may omit a key's older concurrent
+// ReadWithAllSiblings rereads a record that ScanAbove returned, because that scan may omit a key's older concurrent
 // versions (siblings).
 func (s *Store) ReadWithAllSiblings(found lsm.Record) (lsm.Record, error) {
 	whole, exists, err := s.tree.ReadToken(found.Token, found.Key)

@@ -9,8 +9,9 @@ import (
 )
 
 const (
-	// A watch cache keeps at least minLogLength recent changes for its watchers, or two per key if that is fewer. A
-	// watcher that has missed more changes than are kept gets a full snapshot instead.
+	// minLogLength is the minimum number of recent changes that a watch cache keeps for its watchers. Small caches
+	// are an exception, and keep only twice as many changes as they have keys. A watcher that falls further behind
+	// gets a full snapshot instead.
 	minLogLength = 4096
 	// A large watch cache keeps one change log entry for every logLengthDivisor keys. The log grows with the cache
 	// because it must hold the changes that occur while a watcher receives a snapshot of all keys.
@@ -25,8 +26,9 @@ const (
 	// When memory runs out, a growing watch cache may evict a cache that is more than evictionFactor times as large
 	// as the growing one. If no cache is that large, the growing cache is closed.
 	evictionFactor = 2
-	// notifyPausePerWatcher is roughly the CPU time needed to notify one remote watcher. After each notification, a
-	// cache pauses this long per watcher, but at most one tick. That limits a busy cache to about one core.
+	// notifyPausePerWatcher is roughly the CPU time needed to notify one remote watcher. After a watch cache
+	// notifies its watchers, it pauses this long for each of them, which limits it to about one core. The constant
+	// tick caps the total pause.
 	notifyPausePerWatcher = 25 * time.Microsecond
 	// minNotifyPause is the shortest pause between notifications that is worth taking. Shorter pauses are skipped.
 	minNotifyPause = 5 * time.Millisecond
@@ -72,9 +74,9 @@ type watchCache struct {
 	// awaitingLoad is set until a read quorum of owners has started to report the watch cache's changes. The
 	// initial scan must not start earlier.
 	awaitingLoad bool
-	// lastForgetAt is when the watch cache last dropped its entry for a deleted key. The initial load rereads the
-	// keys of scan pages that were requested before this time, because such a page could bring back the deleted
-	// value.
+	// lastForgetAt is when the watch cache last dropped its entry for a deleted key. A scan page that was requested
+	// earlier may still contain the deleted value. The cache therefore rereads the keys of such a page instead of
+	// trusting it.
 	lastForgetAt monotonicTime
 
 	// dirty holds the keys that must be read again, because an owner's version of them differs from the cached one.

@@ -34,9 +34,9 @@ type longPollLink struct {
 	id                     wire.LinkID
 	lastSent, lastAnswered uint64 // sequence numbers of the last request sent, and of the last whose reply was processed
 	sources                map[uint64]*ownerSyncState
-	// remoteCaches counts the link's subscriptions that include keys which this node does not store.
+	// remoteCaches counts the watch caches on this link that need keys which this node does not store.
 	remoteCaches int
-	// changes holds the filters to subscribe to or unsubscribe from, until the owner has acknowledged them.
+	// changes holds the subscribe and unsubscribe requests that the owner has not yet acknowledged.
 	changes []wire.WatchSubscriptionChange
 	// pollNow makes the next request ask for an immediate reply.
 	pollNow bool

@@ -46,8 +46,8 @@ func appendVersion(b []byte, v *vclock.Version) []byte {
 type decoder struct {
 	b   []byte
 	err error
-	// packsResults lets the small keys and values of results share allocations. They use separate blocks, because
-	// callers often keep only the keys.
+	// packsResults makes the decoder copy small keys and values into shared blocks, to save allocations. Keys never
+	// share a block with values, because callers often keep only the keys.
 	packsResults bool
 	keys, values blockAllocator
 }

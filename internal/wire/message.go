@@ -59,12 +59,12 @@ type ScanOptions struct {
 	NamePrefix string
 }
 
-// A Deadline is the time by which a write must start, expressed as the receiving node's uptime. At is encoded only
-// if Clock is not 0:
+// A Deadline is the time by which a write must start, expressed as the receiving node's uptime. The encoding is:
 //
 //	clock | at, unless clock is 0
 type Deadline struct {
-	// Clock identifies the node process whose uptime the deadline refers to. Zero means that there is no deadline.
+	// Clock identifies the uptime clock on which At is measured. Each node process has its own. Zero means that
+	// there is no deadline.
 	Clock uint64
 	At    time.Duration
 }
@@ -101,7 +101,7 @@ type Reply struct {
 	reader wording.Reader
 }
 
-// A Result is the outcome of a call, or of one key in a multi-key call. The encoding is:
+// A Result is the outcome of a call, or of one key in a multi-key call. Its fields are encoded in this order:
 //
 //	error | item
 type Result struct {
@@ -358,8 +358,8 @@ func (r *decoder) readItem(item *Item, maxSiblings int) {
 	}
 }
 
-// appendSession appends e, which lists the writes to the request's keys that a client's session has seen or made. e
-// may be nil. The encoding is:
+// appendSession appends a client's session state, which may be nil. For each key, the state lists the writes that
+// the client has seen or made. The encoding is:
 //
 //	present 1 | count | (key | history | count | dots)...
 func appendSession(b []byte, e *session.KeyHistories) []byte {

@@ -37,10 +37,11 @@ type auditSnapshot struct {
 	healthyUploaders []uint64
 	// last is the log segment that this node uploaded just before it listed the bucket.
 	last *archive.Upload
-	// pin is a position in this node's archived log, or nil. The store has kept all tombstones written after it, so
-	// an incremental backup can fill a later gap in the log without missing deletes.
+	// pin is the position in this node's archived log after which the store has kept all tombstones, or nil. If the
+	// log has a gap after that position, an incremental backup can fill it without missing deletes.
 	pin *store.ArchivePosition
-	// waitForOtherLogs is how long this node waits for other members to complete their archived logs.
+	// waitForOtherLogs is how long this node may postpone its backups after a change of owners. The delay lets
+	// other members archive the writes that they logged before the change.
 	waitForOtherLogs time.Duration
 	// bucketIsShared is set if all archiving members write to this bucket.
 	bucketIsShared bool
@@ -55,8 +56,9 @@ type auditResult struct {
 	// caughtUpStreams lists the members whose data is fully archived. Each is identified by the ID of its current
 	// sequence of log segments. The list is nil while this node's own data is not fully archived.
 	caughtUpStreams []uint64
-	// since is the time after which what can be restored depends only on how far the members have uploaded their
-	// logs. It is 0 if this node's data is not fully archived.
+	// since is the last time that any node resumed its log after a gap, entered an epoch or finished a backup.
+	// Whether a later time is restorable depends only on how far the members have uploaded their logs. since is 0
+	// if this node's data is not fully archived.
 	since int64
 
 	at      int64
@@ -78,8 +80,8 @@ func (a *Archiver) IsCaughtUp() bool {
 
 var errVanished = errors.New("kvstore: objects that this node has just written are not in the archive; see that nothing else deletes there")
 
-// auditBucket uploads a log segment, refreshes the catalog and checks the archive's health. reports is in the order
-// of v.Nodes, and may be nil.
+// auditBucket uploads a log segment, refreshes the catalog and checks the archive's health. reports[i] is the
+// upload progress of the member v.Nodes[i]. The slice may be nil.
 func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, reports []memberProgressReport) (*auditSnapshot, error) {
 	err := m.archiver.logUploader.flush(ctx, flushAlways)
 	last := m.archiver.lastLogSegment()
@@ -144,7 +146,7 @@ func (s *auditSnapshot) recordHealthyUploaders(reports []memberProgressReport) (
 // mayHaveLegacyUploader reports whether a member may still be archiving with version 0.4.0, which can omit writes.
 // New base backups repair such omissions, but are worth taking only after all members have been upgraded.
 func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberProgressReport, now int64) bool {
-	// A node that is not idle uploads at least once a minute.
+	// A node that is not idle uploads at least once a minute. Allow twice that time.
 	const lately = 2 * time.Minute
 	for i, n := range s.Nodes {
 		last := s.history.LastLogSegment(n.UID)
@@ -159,8 +161,8 @@ func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberProgressReport, no
 	return false
 }
 
-// checkArchiveHealth returns an error if the archive has a problem that needs an operator, such as a second writing
-// cluster or a defect.
+// checkArchiveHealth returns an error if the archive needs an operator's attention. For example, another cluster
+// may be writing to it, or a required object may be missing or damaged.
 func (m *maintenanceWorker) checkArchiveHealth(h *archive.History) error {
 	c := m.catalog
 	switch newest := c.Histories[len(c.Histories)-1]; {
@@ -276,7 +278,8 @@ type backfillAction uint8
 const (
 	leaveAlone backfillAction = iota
 	// raiseHorizon means that the node postpones the backup, and first prompts tombstone GC to advance its horizon.
-	// An owner may lack writes above the horizon, so a base backup with an old horizon would guarantee little.
+	// A base backup is known to be complete only up to that horizon, because its owner may have missed newer
+	// writes.
 	raiseHorizon
 	fillLogGap
 	makeIncremental
@@ -287,13 +290,14 @@ const (
 // backupPlanningInputs holds the node-wide facts that determine which backups the node uploads.
 type backupPlanningInputs struct {
 	closing bool
-	// closingAfterOverflow is set if the node is closing after its upload buffer overflowed. The other owners may not have
-	// archived the dropped writes either.
+	// closingAfterOverflow is set if the node is closing after it dropped writes from its full upload buffer. It
+	// cannot rely on the other owners to have archived those writes. It is never set in a single-node cluster.
 	closingAfterOverflow bool
 	// leavesToOthers is set if this node should skip its backups for now, because other owners may still upload the
 	// missing data.
 	leavesToOthers bool
-	// awaitsOtherLogs is set while other members are archiving their writes from before the last change of owners.
+	// awaitsOtherLogs is set while this node waits for other members to archive the writes that they logged before
+	// the owners last changed.
 	awaitsOtherLogs bool
 	// awaitsGCHorizon is set if a large backup should wait for the tombstone GC horizon to advance. Data older than
 	// the horizon is equal at all owners, so only one of them has to upload it.
@@ -311,9 +315,10 @@ func (m *maintenanceWorker) currentBackupPlanningInputs(s *auditSnapshot) backup
 	engine := m.archiver.store.Engine().Metrics()
 	c.logStreamBegan = m.archiver.lastLogSegment().StreamBegan
 	// A closing node usually leaves backups to the other owners. But writes dropped from its full upload buffer may
-	// be missing from every owner's log, so the node must back them up before it stops. It tries an incremental
-	// backup first, because another owner's later base backup could supersede this node's base backup, but not an
-	// incremental one.
+	// be missing from every owner's log, so the node must back them up before it stops.
+	//
+	// It tries an incremental backup first. Unlike a base backup, that cannot be superseded by a base that another
+	// owner uploads later.
 	c.closingAfterOverflow = c.closing && m.archiver.logUploader.overflowStream.Load() != 0 && !s.Alone()
 	if !s.Alone() && !c.closingAfterOverflow {
 		c.leavesToOthers = c.closing || waited < waitForOtherOwners+m.archiver.Every
@@ -363,8 +368,8 @@ func (c *backupPlanningInputs) chooseBackupRenewalAction(s *auditSnapshot, state
 func (c *backupPlanningInputs) chooseCatchUpAction(s *auditSnapshot, state *partitionArchiveState, hasIncremental bool) backfillAction {
 	p := state.partition
 	// If the data directory was rolled back, the archive may contain writes that the cluster has lost. A restore
-	// replays all archived writes that are newer than its base backup's tombstone GC horizon. Until that horizon
-	// has passed the time of the rollback, a restore could therefore bring the lost writes back.
+	// could bring them back, because it replays all writes above the tombstone GC horizon of its base backup.
+	// Preventing that takes a base backup whose horizon is later than the rollback.
 	mayRevive := c.rolledBackAt != 0 && archive.TimestampToMillis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
 	roundIsDue := c.awaitsGCHorizon && archive.TimestampToMillis(state.ownHorizon) <= c.logStreamBegan
 	incrementalSuffices := state.HasBase && state.Uploaded && state.ownHorizon <= state.Horizon
@@ -422,9 +427,9 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 		isArchived := status.HasBase && slices.Contains(state.caughtUpOwners, s.self)
 		if !isArchived {
 			isCaughtUp = false
-			// The archive may still lack writes to this partition that were dropped from the upload buffer. Keep
-			// trying to back them up, with one exception. If this node has missed a change of owners and has
-			// already uploaded an incremental backup, further uploads would not help.
+			// Writes to this partition that were dropped from the upload buffer may still need a backup. Stop
+			// trying only if this node has uploaded an incremental backup and has missed a change of owners. Its
+			// uploads cannot make the times after that change restorable.
 			droppedWritesSaved = droppedWritesSaved && state.missedOwnerChange && m.withIncremental.Has(p)
 		}
 		if status.Suspect {
@@ -506,8 +511,9 @@ func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool
 	}
 }
 
-// uploadBackupsAtClose uploads missing data during shutdown, without help from other members. It fills a gap in the
-// archived log, or uploads base backups if the node is alone or its upload buffer overflowed.
+// uploadBackupsAtClose uploads missing data during shutdown, without help from other members. It fills gaps in this
+// node's archived log. Other backups are left to the remaining owners, unless this node is the only member or its
+// upload buffer has overflowed.
 func (m *maintenanceWorker) uploadBackupsAtClose(ctx context.Context) error {
 	// IsCaughtUp describes the archive only as of the last uploaded log segment. The upload buffer may have
 	// overflowed and dropped writes since then, which hasUnarchivedChanges detects.

@@ -96,8 +96,8 @@ func (a *Authorizer) Sum() (grantsChecksum uint64) {
 	return 0
 }
 
-// Tokens returns the access tokens of all grants, for a handshake in which the client proves its token without
-// sending it. The result is nil only before the first Set, and must not be modified.
+// Tokens returns the access tokens of all grants. The handshake needs them because a client sends only a proof that
+// it knows a token. The result is nil only until grants are first configured, and must not be modified.
 func (a *Authorizer) Tokens() []string {
 	if p := a.grants.Load(); p != nil {
 		return p.tokens
@@ -111,7 +111,7 @@ type Origin struct {
 	Addr     string
 }
 
-// These rights apply to callers that are admitted without a grant. Their names appear in the audit log.
+// These are the rights of callers that are admitted without a grant. The audit log shows the name field.
 var (
 	tokenRights          = &rights{name: "(token)", read: allKeys, write: allKeys}
 	adminTokenRights     = &rights{name: "(token)", read: allKeys, write: allKeys, admin: true}
@@ -119,8 +119,8 @@ var (
 	anonymousAdminRights = &rights{name: "(no token)", read: allKeys, write: allKeys, admin: true}
 )
 
-// Trusted returns a Caller that has presented a credential from the node's or server's options, such as
-// ClientToken. It may access all keys regardless of the grants.
+// Trusted returns a Caller that may access all keys, regardless of the grants. Use it for a client that has
+// presented a credential configured outside the grants, such as Options.ClientToken.
 func (a *Authorizer) Trusted(from Origin, admin bool) (callerForAllKeys Caller) {
 	c := Caller{authorizer: a, from: from, trusted: true, fallback: tokenRights}
 	if admin {

@@ -53,8 +53,8 @@ func newResolver() *net.Resolver {
 	return &net.Resolver{PreferGo: d.PreferGo, StrictErrors: d.StrictErrors, Dial: dialUntilDone}
 }
 
-// queryUntilAnswered calls query every resendInterval and returns the first answer, including "no such host". It
-// ignores a timeout while another query is in flight. The remaining queries are canceled when it returns.
+// queryUntilAnswered calls query every resendInterval and returns the first answer, even if that is "no such host".
+// A timeout is returned only if no other query is still in flight. Any remaining queries are canceled on return.
 func queryUntilAnswered[T any](ctx context.Context, query func(context.Context) (T, error)) (T, error) {
 	type answer struct {
 		found T

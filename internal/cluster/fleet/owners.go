@@ -32,8 +32,8 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 			owners++
 			ownerBytes = max(ownerBytes, p.members[i].UsedBytes)
 		}
-		// Count the members that are meant to own data. An operator may have added more than the policy asks for,
-		// and that higher number is kept until Policy.Owners changes.
+		// Count the members that are meant to own data. If an operator has added owners beyond Policy.Owners, this
+		// count remains the target until that setting changes.
 		if p.next[i].Goal.Weight > 0 && !p.next[i].Leaving && p.policy.Owners == p.Policy.Owners {
 			wanted++
 		}
@@ -87,9 +87,8 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	}
 }
 
-// pickBestRanked picks owners from the candidates, best rank first. slots gives, for each rank, the total number of
-// owners at which picking stops. For example, if slots[rankStopping] is 3, a stopping member is picked only while
-// fewer than 3 owners have been chosen.
+// pickBestRanked picks owners from the candidates, best rank first. A candidate of rank r is picked only if fewer
+// than slots[r] owners have been chosen in total.
 func (p *rolePlanner) pickBestRanked(candidates []int, ranks map[int]ownerRank, slots [rankIneligible + 1]int) (chosen []int) {
 	inZone := map[string]int{}
 	rest := slices.DeleteFunc(slices.Clone(candidates), func(i int) bool { return p.next[i].Leaving })
@@ -123,7 +122,8 @@ func (p *rolePlanner) compareExpectedLifetime(a, b int) int {
 	return cmp.Compare(p.members[a].Uptime, p.members[b].Uptime)
 }
 
-// rankMember rates the member as a potential owner. ownerBytes is the size of an owner's data.
+// rankMember rates the member as a potential owner. ownerBytes is the data size of the largest owner in its data
+// centre, and determines how much free disk space a standby needs.
 func (p *rolePlanner) rankMember(member int, ownerBytes int64) ownerRank {
 	m := p.members[member]
 	st := p.next[member]

@@ -13,9 +13,9 @@ import (
 // survives as a sibling even if the write has the higher timestamp. To detect the race, an owner rereads the key
 // after storing the write (rule: missed-ballot).
 
-// replyToCausalWrite replies to a stored causal write with the key's resulting local record. The record is omitted if it
-// equals the record that was sent. If the key cannot be read, the status is Uncertain, because the write is already
-// stored.
+// replyToCausalWrite replies to a stored causal write with the key's resulting local record. The record is omitted
+// if it equals the record that was sent. If reading the key fails, the status is Uncertain. A rejection would
+// wrongly tell the sender that nothing was stored.
 func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
 	started := o.tryVisitLocalRecord(sent.Key, func(c store.LocalRecord, err error) {
 		if err != nil || !c.Found() {
@@ -45,9 +45,9 @@ func (o *Owner) isCausalReadRepair(w *store.WriteBatch) bool {
 	return r.Causal && !paxos.HasValueProposedByPaxos(r) && defences.MissedBallots
 }
 
-// rejectIfRacedWithPaxos makes w, a read repair of a causal record, fail if this node knows of a Paxos ballot that
-// is unfinished or missing from the record's history. The reader then reads the key through Paxos instead. The
-// check runs in w.Done, after the record has been stored.
+// rejectIfRacedWithPaxos adds a check to w, which is a read repair of a causal record. The check runs in w.Done,
+// after the record has been stored. It fails the repair if the key has an unfinished Paxos ballot, or a Paxos write
+// that the record has not seen. The reader then reads the key through Paxos instead.
 func (o *Owner) rejectIfRacedWithPaxos(w *store.WriteBatch) {
 	// Copy the record, because the check below needs it after the caller may have reused its buffer.
 	w.CloneRecords()

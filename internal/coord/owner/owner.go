@@ -38,9 +38,9 @@ type Owner struct {
 	released     withdrawnPaxosPrepares
 }
 
-// New creates an Owner and registers its request handlers with cl. Write acknowledgements are buffered in replies.
-// The WAL goroutine flushes that buffer after each group commit, so that all acknowledgements for a connection
-// share one network write.
+// New creates an Owner and registers its request handlers with cl. The Owner buffers write acknowledgements in the
+// given Flusher. The WAL goroutine flushes it after each group commit, so that all acknowledgements for a
+// connection share one network write.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, replies *transport.Flusher) *Owner {
 	o := &Owner{life: life, store: st, cluster: cl, replies: replies, replyBudget: room.NewBudget(maxPendingReplyBytes)}
 	o.promiseMade = run.NewSignal()

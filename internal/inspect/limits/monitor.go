@@ -40,7 +40,7 @@ type Monitor struct {
 	coldDirErr atomic.Pointer[error]
 }
 
-// Start measures the resources in g periodically in the background, until the node closes.
+// Start measures resource usage periodically in the background, until the node closes.
 func (m *Monitor) Start(life *run.Lifecycle, g ResourceMeter) {
 	if g.System != nil {
 		m.warnIfBudgetExceedsMemory(life, g.MemoryBytes, g.System.Memory())

@@ -13,11 +13,11 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// Hints compete with client writes for the WAL. Once client writes wait for it longer than 1/walDelayDivisor of the
-// request timeout, only hints that count towards a sloppy quorum are stored.
+// The WAL counts as busy if its latency exceeds the request timeout divided by walDelayDivisor. Hints compete with
+// client writes for the WAL, so only sloppy-quorum hints are stored while it is busy.
 const walDelayDivisor = 16
 
-// An hintWriteBatch collects changes to the stored hints (the outbox), to write them with one sync.
+// A hintWriteBatch collects changes to the stored hints (the outbox), to write them with one sync.
 type hintWriteBatch struct {
 	entries []store.HintEntry
 	// index maps a key to its position in entries.
@@ -62,8 +62,9 @@ func (h *Hints) saveHints(writes []*missedWrite, marks map[replica.Mark]bool) {
 				continue
 			}
 			if w.sloppy && w.epoch < h.redirectedInEpoch {
-				// The write is from an earlier membership epoch, so its key may have new owners by now. Force
-				// another check for hints that must be redirected.
+				// The write is from an earlier membership epoch, so its key may have new owners by now. The stored
+				// hints were already copied to their keys' new owners, so have that done again to include this
+				// hint.
 				h.redirectedInEpoch = 0
 			}
 			var status replica.Status
@@ -148,9 +149,9 @@ func (h *Hints) addToBatch(g *hintWriteBatch, hint *replica.Hint) replica.Status
 				return replica.Invalid
 			}
 			if kept.Counted {
-				// The stored hint counts towards a sloppy quorum, so the merged hint must count too. Each hint
-				// records the membership epoch of its write. Keep the older epoch, so that the hint is also sent to
-				// any owner that the key has gained since either write.
+				// The new hint replaces one that counts towards a sloppy quorum, so it must count too. It takes the
+				// older of their membership epochs, so that it also reaches any owner that the key has gained since
+				// either write.
 				hint.Counted = true
 				hint.Epoch = min(hint.Epoch, kept.Epoch)
 			}
@@ -218,8 +219,8 @@ func (h *Hints) subtractFromBacklogs(counts []backlogDelta) {
 	}
 }
 
-// dirtyMarkEntry returns the outbox entry that sets or clears the mark that an owner needs anti-entropy on a
-// partition.
+// dirtyMarkEntry returns the entry to store in order to set or clear m. A dirty mark records that an owner has
+// missed writes to a partition.
 func (h *Hints) dirtyMarkEntry(m replica.Mark, present bool) store.HintEntry {
 	// Ignore a read error, and treat the entry as never written.
 	e, _ := h.store.ReadHintEntry(m.StoreKey())

@@ -42,7 +42,7 @@ type Backup struct {
 	Metadata
 }
 
-// Metadata is the part of a backup's metadata file that is needed to choose among backups.
+// Metadata holds the fields of backup.json that are needed to order backups and to choose which to restore.
 type Metadata struct {
 	// Numbering is the name of the first backup in this backup's sequence. Backup numbers restart in an empty
 	// directory, so two numbers are comparable only if Numbering is equal. Earlier releases omit the field.
@@ -132,7 +132,8 @@ func sortNewestFirst(byNumber []Backup) []Backup {
 	return all
 }
 
-// ListDirsAwaitingDeletion returns the subdirectories of dir that await deletion, and an unused path for the next such directory.
+// ListDirsAwaitingDeletion returns the paths of the discarded backups in dir that have yet to be deleted. It also
+// returns an unused path, to which the caller can rename a backup in order to discard it.
 func ListDirsAwaitingDeletion(fsys vfs.FS, dir string) (all []string, next string, err error) {
 	entries, err := fsys.List(dir)
 	if err != nil {
@@ -164,15 +165,15 @@ func IsEngineDir(fsys vfs.FS, dir string) bool {
 	})
 }
 
-// BackupExistsUnopened reports whether a backup returned by List has been neither renamed nor opened as a node since.
+// BackupExistsUnopened reports whether the backup is still at dir, and no node has used it as a data directory.
 func BackupExistsUnopened(fsys vfs.FS, dir string) bool {
 	_, err := fsys.Stat(dir)
 	return !errors.Is(err, fs.ErrNotExist) && !wasOpenedAsNode(fsys, dir)
 }
 
-// ChooseBackups returns the backups to restore from. It replaces each directory of incremental backups in dirs with
-// its newest backup, and may add an older one if the newest is missing data. If before is not zero, only backups
-// that started before that time are considered.
+// ChooseBackups returns the backups to restore from. Each element of dirs is either one backup or a directory of
+// incremental backups. From such a directory it takes the newest backup, and may add an older one if the newest is
+// missing data. If a time is given, only backups that started earlier are considered.
 //
 // A directory without such a backup is skipped as long as another directory has one, because its node may have
 // joined the cluster later. If that node's data is needed after all, the restore reports it as missing.

@@ -120,8 +120,8 @@ func (t *Throttle) collectWriteStatsIfDue(now time.Time) {
 	}
 	locked := t.mu.TryLock()
 	if locked {
-		// Read the clock again, because now may be the arrival time of a long-delayed write. The statistics would
-		// then be attributed to a collectInterval that has already ended.
+		// Read the clock again, because the caller may have passed the arrival time of a long-delayed write. Using
+		// that time would attribute the statistics to an interval that has already ended.
 		t.collectWriteStatsIfDueLocked(run.Now())
 		t.mu.Unlock()
 	}
@@ -130,9 +130,8 @@ func (t *Throttle) collectWriteStatsIfDue(now time.Time) {
 // collectWriteStatsIfDueLocked is like collectWriteStatsIfDue, but t.mu must be held. It must precede each use of
 // t.mu.state.
 func (t *Throttle) collectWriteStatsIfDueLocked(now time.Time) {
-	// Do nothing if the statistics were already collected in the interval that contains now (behind == 0), or in
-	// the next interval (behind == 1). The second case occurs if the caller read the clock just before an interval
-	// ended.
+	// Collect only once per interval. The caller may have read the clock just before an interval ended, so also do
+	// nothing if its time is one interval behind the last collection.
 	if behind := t.collectedIn.Load() - statsIntervalNumber(now); behind < 0 || behind > 1 {
 		t.collectWriteStatsLocked(now)
 	}
@@ -214,8 +213,8 @@ func (t *Throttle) SubscribeToPendingWrite(rec *lsm.Record, done WriteCallback) 
 	s.Lock()
 	defer s.Unlock()
 	waiting, ok := s.awaitingSync[rec.Max]
-	// Exclude causal records, which are not tracked, and Paxos writes. The ID of a Paxos write is its ballot, and
-	// writes to two different keys may use the same ballot.
+	// A matching write ID does not always mean the same record. Causal records are not tracked in awaitingSync, and
+	// Paxos writes to different keys may share an ID, which is their ballot.
 	ok = ok && rec.Kind != lsm.Causal && !rec.Max.Strong()
 	if ok {
 		s.awaitingSync[rec.Max] = append(waiting, done)
