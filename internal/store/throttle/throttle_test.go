@@ -123,6 +123,11 @@ func TestHousekeepingPausesDuringOtherJobs(t *testing.T) {
 			time.Sleep(th.PauseDurationAfterWork(job, 2*time.Second))
 			require.True(t, roundPauses(), "job %d is running", job)
 			time.Sleep(endsWithin)
+			require.False(t, th.currentLoad().HasPriorityWork, "job %d has ended", job)
+			if job == pace.Heal {
+				require.True(t, roundPauses(), "the cooldown lasts twice as long as the recovery")
+				time.Sleep(4*time.Second - endsWithin)
+			}
 			require.False(t, roundPauses(), "job %d has ended", job)
 		}
 	})
