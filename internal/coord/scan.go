@@ -53,8 +53,8 @@ type Scan struct {
 	short   bool // the next page is the first, and the caller asked for it to be small
 	// failureCounts counts, by UID, how often an owner has failed or kept the scan waiting.
 	failureCounts map[uint64]int
-	// olderVersion holds the UIDs of the owners that run older software, which always sends full-size pages with
-	// whole values.
+	// olderVersion holds the UIDs of the owners whose software is too old for the page options that this scan
+	// requested. From then on, they are asked for full-size pages with whole values.
 	olderVersion map[uint64]bool
 	// lent holds the reply buffers that the latest page's records point into. It is used only if the scan's
 	// allocation mode is Packed.

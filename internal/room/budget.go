@@ -3,7 +3,7 @@
 // A server has one Budget. The context of each read carries a Claim, which is the read's reservation in that
 // Budget. A value is charged just before it is copied, because only then is its size known. A read that exceeds the
 // budget drops its results, waits, and reads again. No read waits while it holds memory, so there is no deadlock.
-// Reads reserve nothing in advance, so a read with a small result never waits.
+// A read with a small result never waits, unless it reserves memory in advance, as scans do (see Claim.Reserve).
 package room
 
 import (

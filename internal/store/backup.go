@@ -309,8 +309,8 @@ var ErrNoMember = errors.New("it holds no data of a cluster's member")
 type DirSummary struct {
 	Dir, Node string
 	Place     *Place
-	// Taken is when the backup was made. If Estimated is set, the exact time is unknown. Taken is then the last
-	// time that the node's clock saved, or zero.
+	// Taken is when the backup was made. If Estimated is set, the exact time is unknown. Taken is then derived from
+	// the last timestamp that the node's clock saved, or is zero if there is none.
 	Taken     time.Time
 	Estimated bool
 	// Lacking is the number of partitions that are known to be missing data.

@@ -115,8 +115,9 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 }
 
 // mayCompactNow reports whether the given log segments should be compacted now. They always should if more than
-// maxWaitingSegments are waiting. Otherwise, a large compaction waits for all pending backups. A small one waits
-// for them only while the archive lacks some of this node's data.
+// maxWaitingSegments are waiting. Otherwise:
+//   - A large compaction waits until no backup is pending and the archive has all of this node's data.
+//   - A small one waits only if the archive lacks some of that data, and this node still has backups to upload.
 func (m *maintenanceWorker) mayCompactNow(inputs []*archive.Upload) bool {
 	waiting, _ := archive.CountSegmentsToCompact(m.ownSegments, m.archiver.Keep)
 	switch {

@@ -78,7 +78,8 @@ func checkSiblingLimits(set vclock.Set) error {
 		errs.TooManySiblings, n, size, MaxSiblings, MaxSiblingBytes)
 }
 
-// LiveValues returns the siblings that are neither deleted nor expired, with their internal Paxos headers removed.
+// LiveValues returns the siblings that are neither deleted nor expired. Values written through Paxos are returned
+// as clients see them: with their original versions, and without internal headers.
 func LiveValues(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	// LiveValues is small enough to be inlined, so a single value can stay on the caller's stack.
 	return collectLiveValues(make([]vclock.Sibling, 0, 1), set, now)

@@ -169,7 +169,7 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 		done(status)
 	case h.store.Place().Number != epoch && !h.store.Place().Movable():
 		// Reject a hint from another epoch, because the key's owners may have changed. Stored hints are redirected
-		// to new owners only once a cluster has begun its first rebalancing, and this cluster has not.
+		// to new owners only once the cluster's epoch format supports rebalancing, and it does not yet.
 		done(replica.NotReady)
 	case h.store.Damage.IsReplacingLostNode():
 		// Reject the hint, because it may be old enough to resurrect a deleted key. Nodes promise to reject such
