@@ -372,7 +372,7 @@ func (r *readRetryState) prepareRereadAfterNewerWrite(ctx context.Context, targe
 // rereads are immediate, because a Paxos accept is quick.
 //
 // If stopTryingOtherOwners is set, the next attempt does not look for a quorum that excludes the owners which
-// reported the ballot.
+// reported the ballot. Set it if asking other owners would not help.
 func (r *readRetryState) pauseBeforeReread(ctx context.Context, stopTryingOtherOwners bool) error {
 	r.polls++
 	r.search = notSearched

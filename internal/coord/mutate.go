@@ -413,7 +413,7 @@ func isEmptySet(value []byte, previousContext vclock.History, mutationID vclock.
 // of retired actors into its own total. See crdt/DESIGN.md.
 //
 // If two owners moved the same total, it would count twice. So each round of tombstone GC allows only one owner to
-// move totals. On all other owners, retiredActorFilter returns nil.
+// move totals, chosen from those that coordinate mutations. On all other owners, retiredActorFilter returns nil.
 func (c *Coordinator) retiredActorFilter(v *cluster.View, partition int, attempt *causalAttempt) (isRetired func(vclock.Dot) bool) {
 	if v.Moving(partition) {
 		return nil

@@ -50,10 +50,10 @@ func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint6
 // replacePlaceholderDots tags the items that a Redis script added to a CRDT with the dot (write ID) of the
 // current Paxos ballot. It records the items in c.Mutation, and returns the value to write.
 //
-// The script does not know the ballot, so it gives its items placeholder dots. Storing those could lose the items.
-// Suppose that an item's placeholder has timestamp 15. Version vectors treat Paxos as a single writer, so a replica
-// that has seen ballot 20 appears to have seen that item. Since the replica lacks the item, a merge would treat it
-// as removed.
+// The script does not know the ballot, so it gives its items placeholder dots, which may be lower than the ballot.
+// Storing those could lose the items. Suppose that an item's placeholder has timestamp 15. Version vectors treat
+// Paxos as a single writer, so a replica that has seen ballot 20 appears to have seen that item. Since the replica
+// lacks the item, a merge would treat it as removed.
 func (c *strongMutation) replacePlaceholderDots(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	if !crdt.Encoded(value) || (len(alive) == 1 && bytes.Equal(value, alive[0].Value)) {
 		return value

@@ -80,7 +80,7 @@ type WriteBatch struct {
 // in advance, because the caller may have reused the record's memory by then.
 type acceptedRecord struct {
 	index           int              // index in WriteBatch.Records
-	trackVisibility bool             // whether to track if the write becomes its key's newest version
+	trackVisibility bool             // set if a coordinator may need to know whether readers could see the write
 	parent          vclock.Dot       // ID of the plain write on which this Paxos write was built, if any
 	paxosSibling    vclock.Dot       // if a causal record includes a version written by Paxos, that version's ID
 	promise         paxos.PromiseRef // the Paxos promise to update once this Paxos write is stored, if any
@@ -177,9 +177,9 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 	return Handled
 }
 
-// mustTrackReadVisibility reports whether this node must track if rec ever becomes its key's newest version. A
-// coordinator needs to know that before it retries the write with a new timestamp. If a reader may have seen the
-// first attempt, the retry could apply the write twice (rule: plain-once).
+// mustTrackReadVisibility reports whether this node must track rec's visibility to readers. Before a coordinator
+// retries a write with a new timestamp, it needs to know whether the write was ever its key's newest version. If a
+// reader may have seen the first attempt, the retry could apply the write twice (rule: plain-once).
 //
 // Tracking applies to last-writer-wins and Paxos writes. It is skipped for a copy that arrives through repair after
 // the client's call has timed out.

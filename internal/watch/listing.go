@@ -191,9 +191,9 @@ func (l *longPollLink) runQueuedScans(q *scanQueue) {
 	q.workers--
 }
 
-// nextScanLocked returns the interrupted scan to resume, or a new scan. The owner reports changes through a long
-// poll. If that poll has restarted, the scan must start over, because writes to the keys already scanned may have
-// gone unreported (rule: watch-relist).
+// nextScanLocked returns the interrupted scan to resume, or a new scan. The owner reports changes through a series
+// of long polls, called a link. If the link has restarted, the scan must start over, because writes to the keys
+// already scanned may have gone unreported (rule: watch-relist).
 func (s *ownerSyncState) nextScanLocked(now monotonicTime) *ownerScan {
 	old := s.interrupted
 	s.interrupted = nil

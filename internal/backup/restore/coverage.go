@@ -86,8 +86,8 @@ func (v *Coverage) countIncompletePartitions(backups []*store.DirSummary, byMemb
 			for _, i := range owners {
 				usable := slices.DeleteFunc(slices.Clone(byMember[i]), func(c *store.DirSummary) bool {
 					// Skip a backup if it has only part of the partition, or if the partition had more owners at
-					// the time. A write could then reach a majority of the owners without reaching a majority of
-					// those that remain.
+					// the time. In the second case, a write may have reached a majority of the old owners without
+					// reaching a majority of those that remain.
 					return !complete[c].Has(p) || len(c.Place.Ring.Owners(p)) > len(r.Owners(p))
 				})
 				if len(usable) > 0 {

@@ -35,7 +35,7 @@ func pollInterval(waited time.Duration) time.Duration {
 }
 
 // driveLoop advances membership changes by proposing one epoch after another. It normally sleeps between changes.
-// If the cluster chooses its owners automatically, the loop keeps polling instead.
+// If the cluster chooses its owners automatically, or a member is stopping, the loop keeps polling instead.
 func (m *Mover) driveLoop() {
 	var epoch uint64
 	var learned time.Time
