@@ -6,8 +6,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A DB exposes the internals of a *kvstore.DB. NodeOf offers further operations by asserting a DB to
-// Node[kvstore.Item, kvstore.Consistency], which every DB must therefore implement.
+// A DB exposes the internals of a *kvstore.DB. Every DB must also implement Node[kvstore.Item,
+// kvstore.Consistency], because the function NodeOf converts it to that interface.
 type DB interface {
 	Member() Member
 	Judge() *Judge
@@ -20,14 +20,15 @@ var (
 	UnwrapDB func(store any) DB
 	// UnwrapOptions returns setters for the unexported fields of a *kvstore.Options.
 	UnwrapOptions func(options any) Options
-	// StatusAdvice returns the advice for operators in a *kvstore.Status, without the parts that repeat the
-	// status's other fields.
+	// StatusAdvice takes a *kvstore.Status and returns its advice for operators. It omits warnings that the other
+	// fields of the status already show.
 	StatusAdvice func(status any) string
-	// RecordToItem converts a stored record to a kvstore.Item, evaluating expiry at the given time. item has that
-	// type even if err is not nil.
+	// RecordToItem converts a stored record to a kvstore.Item, evaluating expiry at the given time. The first
+	// result is a kvstore.Item even if err is not nil.
 	RecordToItem func(r *replica.KeyRecord, at time.Time) (item any, err error)
 	// MutatorField returns a pointer to the kvstore.Mutator inside a *kvstore.Counter, *kvstore.Set or *kvstore.Map.
 	MutatorField func(handle any) (mutator any)
-	// StatesOnlyOption is the kvstore.ScanOption that makes a scan return full values only for CRDTs.
+	// StatesOnlyOption is the kvstore.ScanOption that makes a scan return CRDTs in full, and only the first byte of
+	// other values.
 	StatesOnlyOption any
 )

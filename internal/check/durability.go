@@ -76,7 +76,7 @@ func computeExpectedFinalState(ops []Op) expectedFinalState {
 	}
 	s.minVersion = s.last.Version
 	for _, d := range ops {
-		// An acknowledged delete is newer than every Put that ended before it began.
+		// If a Put ended before an acknowledged delete began, the delete has the higher version.
 		if d.Kind != Delete || d.Outcome != Applied || !d.Strict {
 			continue
 		}

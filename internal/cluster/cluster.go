@@ -53,8 +53,8 @@ type Config struct {
 	Origin InitialDataSource
 	// Archives is set if the node uploads to an archive.
 	Archives bool
-	// RestoresAutomatically is set if the nodes have no persistent volumes, and empty nodes restore the archive
-	// automatically.
+	// RestoresAutomatically is set if the cluster is configured to restore itself from its archive after all nodes
+	// have stopped and lost their disks.
 	RestoresAutomatically bool
 	// LocalLevels is set if the default read and write consistency levels need only the local data centre.
 	LocalLevels bool

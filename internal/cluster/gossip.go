@@ -32,8 +32,8 @@ const (
 	flagFormat2
 	// flagFormat3 means that the node supports version 3 of the epoch encoding, which enables per-key Paxos.
 	flagFormat3
-	// flagPurgesEmptiedValues means that the node can compare and purge expired records that have no value left. A
-	// compaction creates such records when it discards expired values to free space.
+	// To free space, a compaction may strip the value from an expired record. flagPurgesEmptiedValues means that
+	// the node can handle such records when it compares replicas and purges data.
 	flagPurgesEmptiedValues
 	// flagFormat4 means that the node supports version 4 of the epoch encoding, which added standbys (members
 	// without data).

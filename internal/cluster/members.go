@@ -33,7 +33,7 @@ type membership struct {
 	// confinedAt is when this node last lost or regained contact with the other data centres. It is owned by the
 	// membership loop.
 	confinedAt time.Time
-	// beganRestore is set if this process has begun to load data from the archive, even if it has finished since.
+	// beganRestore is set when this process begins to load data from the archive, and is never cleared.
 	beganRestore bool
 	// reachedMajority is set once this node has become ready by reaching a majority of the whole cluster, and not
 	// only of its data centre.
@@ -49,9 +49,9 @@ type membership struct {
 	agentClock pace.SyncLatencyScaledClock
 	// pending holds the topology agent's state changes and messages that must wait until the disk is writable.
 	pending []topology.Effects
-	// shouldLowerJoinFence is set if reads and writes should be unblocked once the membership state is on disk. A
-	// node joins an empty cluster without copying data, so requests are blocked to keep the cluster empty
-	// meanwhile.
+	// While a node joins an empty cluster, reads and writes are blocked so that there is no data to copy.
+	// shouldLowerJoinFence is set when they can be unblocked, which must wait until the membership state is on
+	// disk.
 	shouldLowerJoinFence bool
 	// epochLearnedAt is when the last epoch was learned. Initially it is the node's start time.
 	epochLearnedAt time.Time

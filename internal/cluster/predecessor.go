@@ -24,8 +24,8 @@ import (
 // one of its members.
 type LiveMember struct {
 	Addr string
-	// Refusal is set if the node rejected the handshake, which leaves its cluster unknown. It is nil if the node
-	// confirmed that it belongs to the expected cluster.
+	// Refusal is the error if the node rejected the handshake. In that case the node could belong to any cluster.
+	// Refusal is nil if the node confirmed that it belongs to the expected cluster.
 	Refusal error
 }
 
@@ -62,8 +62,9 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
 		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr):
-			// The old cluster is still running, so a restore would leave two clusters with the same data. An answer
-			// from a seed is harmless, because this node then joins the old cluster instead of restoring it.
+			// The old cluster is still running, so a restore would leave two clusters with the same data. The
+			// condition excludes seeds: if a seed is in the old cluster, this node joins that cluster and restores
+			// nothing.
 			return &LiveMember{Addr: addr}, nil
 		case isHandshakeRejection(err):
 			return &LiveMember{addr, err}, nil

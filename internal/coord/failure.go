@@ -133,9 +133,10 @@ func (e QuorumFailure) ErrorWithCause(cause error) error {
 	return &e
 }
 
-// commonReplicaError returns the kind of error that all failed replicas share, or nil. If all copies are corrupt it
-// returns errs.DataLoss. The consistency levels LocalOne and LocalQuorum are an exception, because another data
-// centre may have a good copy.
+// commonReplicaError returns the kind of error that all failed replicas share, or nil.
+//
+// If all replicas are corrupt, it returns errs.DataLoss. At the consistency levels LocalOne and LocalQuorum it
+// never reports data loss, because another data centre may have a good copy.
 func (e *QuorumFailure) commonReplicaError() error {
 	undamaged := func(r ReplicaError) bool { return !errors.Is(r.Err, errs.Damaged) }
 	allDamaged := len(e.Replicas) > 0 && !slices.ContainsFunc(e.Replicas, undamaged)

@@ -85,9 +85,9 @@ func (c *Coordinator) tryCoordinatorsInTurn(
 			continue
 		}
 		began := run.Now()
-		// Candidates from index n on seemed to hang, and are getting a second chance. A causal write tries them
-		// regardless. Any other call skips those that still hang: it is forwarded only because this node's clock is
-		// wrong, so it can fail fast and let the client try another node.
+		// The candidates that seemed to hang were appended after the original n. Skip those that still hang, unless
+		// the call is a causal write. Other calls are forwarded only because this node's clock is wrong, so they
+		// can fail fast and let the client try another node.
 		skip := i >= n && !w.Causal && c.cluster.ProbeTimesOut(ctx, t.Node)
 		switch {
 		case t.Down:

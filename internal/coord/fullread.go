@@ -19,12 +19,14 @@ import (
 // reserved for deletes (rule: refused-write-back).
 
 // A refusedReadRepair is the state of a read that could not copy a key's latest record to the stale owners, usually
-// because their disks are full. The read then looks for a quorum among the owners that lack that record.
+// because their disks are full. The read may not return a record that has not reached a quorum. It therefore
+// retries with only the other owners, which may agree on an older record.
 type refusedReadRepair struct {
 	// holders lists the owners that have the record which read repair failed to copy. The read's next attempt skips
-	// them.
+	// them, in the hope that the other owners agree and need no repair.
 	holders ownerUIDs
-	// exclusionFailed is set once an attempt to read without the owners in holders has failed.
+	// exclusionFailed is set if the read has already tried to skip the owners with the newest record, and that
+	// attempt failed.
 	exclusionFailed bool
 }
 
@@ -62,8 +64,8 @@ func (d *retryWithoutFullDisks) trySkipFullOwners(targets []cluster.Target, need
 	return true
 }
 
-// stopSkippingFullOwners makes the read ask owners with full disks again, and reports whether the attempt that just ended
-// skipped them. It must be called after each attempt.
+// stopSkippingFullOwners must be called after each read attempt, so that owners with full disks are skipped for
+// only one attempt. It reports whether the attempt that just ended skipped them.
 func (d *retryWithoutFullDisks) stopSkippingFullOwners() (wereSkipped bool) {
 	was := d.full != nil
 	d.full = nil
@@ -89,39 +91,41 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *QuorumFailure, out *readResul
 	if !allowed {
 		return stepFail, refusal
 	}
-	// The read now falls back to Paxos, which normally asks only a majority. At a consistency level such as All, it
-	// must find even a record that only one owner holds. Setting repairRefused makes Paxos ask all live owners.
+	// Make the Paxos read ask all live owners, unless the consistency level is Quorum or Strong. A level such
+	// as All must find even a record that only one owner holds.
 	out.repairRefused = f.Level != Quorum && f.Level != Strong
 	return stepBallot, nil
 }
 
 const (
-	// minFullDiskRepairBytes is the minimum budget for read repairs on full disks. Such repairs go through Paxos, which
-	// may use the space reserved for deletes (about 5% of the engine's table size). The budget keeps them from
-	// using up that space.
+	// Read repairs on full disks go through Paxos, and may use the space reserved for deletes (about 5% of the size
+	// of the engine's tables). A budget keeps them from using up that space. minFullDiskRepairBytes is the budget
+	// of an empty node.
 	minFullDiskRepairBytes = 128 << 10
-	// fullDiskRepairBudgetDivisor lets larger nodes do more read repair on full disks: one extra byte for this many
-	// stored bytes.
+	// The budget for read repairs on full disks grows by the node's stored bytes divided by
+	// fullDiskRepairBudgetDivisor.
 	fullDiskRepairBudgetDivisor = 256
-	// maxExtraFullDiskRepairBytes limits how far the budget for read repairs on full disks grows with the node's stored
-	// bytes.
+	// maxExtraFullDiskRepairBytes is the most that a large node adds to the minimum budget for read repairs on full
+	// disks.
 	maxExtraFullDiskRepairBytes = 32 << 20
-	// fullDiskRepairOverheadBytes estimates the disk space that a re-proposed record takes in addition to its key and
-	// value.
+	// fullDiskRepairOverheadBytes estimates the disk space that a read repair through Paxos needs in addition to
+	// the key and value.
 	fullDiskRepairOverheadBytes = 100
 )
 
-// If full disks refuse a read repair, the read writes the record through Paxos instead, using the space reserved
-// for deletes. A fullDiskRepairBudget limits those bytes. With one owner down, reads would otherwise copy everything
-// that a full owner has missed, and leave no room for deletes.
+// A fullDiskRepairBudget limits the bytes that read repairs write to full disks. These repairs go through Paxos,
+// and use the space reserved for deletes.
+//
+// While one owner is down, reads may need an owner with a full disk for their quorum. Without a limit, they would
+// copy every write that this owner has missed, and leave no room for deletes.
 type fullDiskRepairBudget struct {
 	sync.Mutex
 	fullSince time.Time // when the cluster last went from no full disk to at least one
 	bytes     int64
 }
 
-// trySpend counts the bytes of one read repair on a full disk. It returns false if earlier repairs have already
-// reached limit. The count restarts when fullSince changes, which means that all disks had space again in between.
+// trySpend charges one read repair to the budget, or returns false if limit bytes are already spent. fullSince is
+// when the current shortage of disk space began. Each new shortage gets a fresh budget.
 func (r *fullDiskRepairBudget) trySpend(fullSince time.Time, bytes, limit int64) bool {
 	r.Lock()
 	defer r.Unlock()

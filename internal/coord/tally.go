@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A OwnerReplyOutcome is the status and latency of one owner's reply.
+// An OwnerReplyOutcome is the status and latency of one owner's reply.
 type OwnerReplyOutcome struct {
 	Done bool
 	Err  error
@@ -42,14 +42,14 @@ type writeReply struct {
 	visibility paxos.WriteVisibility // if err is Superseded, whether the write was ever the owner's newest record
 	epoch      uint64                // the owner's epoch
 	contested  bool                  // the owner stored a causal write while a ballot was in progress
-	// overwritten is set if a read repair found a newer write at the owner. The read must then not return the value
-	// that it was repairing. That value's writer may retry with a higher timestamp, so readers would see the value,
-	// then the newer write, and then the value again.
+	// overwritten is set if a read repair of value A found a newer value B at the owner. The read must then not
+	// return A. The writer of A may still retry with a higher timestamp, and readers would see A, then B, and then
+	// A again.
 	overwritten bool
 }
 
-// newWriteReply converts an owner's reply to a writeReply. If the owner rejected the write, the dot newer
-// identifies the conflicting write or Paxos ballot.
+// newWriteReply converts an owner's reply to a writeReply. If the owner rejected the write, the argument "newer" is
+// the ID of the conflicting write or Paxos ballot.
 //
 // A rejection also says whether readers could have seen the write. The owner encodes that in the low bits of
 // newer.Stamp, which only this function decodes.
@@ -82,21 +82,21 @@ type writeTally struct {
 
 	// The next group of fields describes the write, and is set before the first answer arrives.
 
-	// orderedWithPaxos is set if the write needs a majority. Such a write must take effect at most once, even in a
-	// race with Paxos. Before a retry, the coordinator therefore checks whether a Paxos update has already read the
-	// written value (rule: plain-once).
+	// orderedWithPaxos is set if the write needs a majority, and so must take effect at most once even in a race
+	// with Paxos. If a Paxos update has already built on the written value, a retry would apply the write twice.
+	// The coordinator checks for that before it retries (rule: plain-once).
 	orderedWithPaxos bool
 	isAccept         bool // the write is a Paxos accept, which never gets a new timestamp
 	isReadRepair     bool
-	// An owner that has lost its Paxos promises in a crash rejects some read repairs as a precaution. If
-	// ignoresForgottenPromises is set, those rejections count as acknowledgements. It is set at the consistency
-	// levels LocalOne and LocalQuorum.
+	// An owner that has lost its Paxos promises in a crash rejects the read repairs that might break one of them.
+	// ignoresForgottenPromises makes those rejections count as acknowledgements. It is set at the consistency
+	// levels LocalOne and LocalQuorum, where a Paxos round to settle the doubt would depend on other data centres.
 	ignoresForgottenPromises bool
 	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If such an owner now reports
-	// a newer write, the two writes are concurrent and either order is valid. The reply therefore counts as an
-	// acknowledgement.
+	// a newer write, that write arrived during this call. The two writes are then concurrent and either order is
+	// valid, so the reply counts as an acknowledgement.
 	//
-	// A write that will not be retried with a new timestamp may set all bits, to treat every owner this way.
+	// Some writes that never get a new timestamp set all bits, so that such a reply counts from any owner.
 	earlierResponders uint64
 	// earlierReports records whether each owner made the write visible to readers during earlier attempts with the
 	// same timestamp. It is nil in the first attempt.
@@ -115,7 +115,7 @@ type writeTally struct {
 
 	preempted                 bool   // a Paxos ballot conflicted with the write, or an accept was rejected
 	overwritten               bool   // a newer write has reached an owner before this read repair
-	supersededByMinorityWrite bool   // an owner holds a newer write whose consistency level may be below a majority
+	supersededByMinorityWrite bool   // an owner has a newer write that may have succeeded without a majority
 	unsure                    bool   // an owner may have stored the write without acknowledging it
 	stale                     bool   // an owner refused the write's epoch as outdated
 	epoch                     uint64 // the newest cluster epoch reported by an owner that refused the write
@@ -196,8 +196,8 @@ func (t *writeTally) reclassifyAckOrRejection(a writeReply) writeReply {
 	return a
 }
 
-// recordVisibility records whether readers of the target could ever see the write. An acknowledged write was
-// visible. For a rejected write, the owner's reply says whether it was visible, if the owner still knows.
+// recordVisibility records whether one owner ever made the write visible to readers. An acknowledgement means that
+// it did. A rejection says yes, no, or that the owner no longer knows.
 func (t *writeTally) recordVisibility(targetIndex int, a writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
@@ -279,9 +279,9 @@ func (t *writeTally) ackMask() (targetMask uint64) {
 // canKeepTimestamp reports whether a write may keep its timestamp although some owner holds a newer write
 // (rule: superseded).
 //
-// The timestamp can be kept if both writes need a majority, and a majority has acknowledged this write. No owner in
-// that majority had the newer write when this call began, so it cannot have completed by then. The two writes are
-// thus concurrent, and either order is valid. A new timestamp could make readers see this write twice.
+// The timestamp can be kept if both writes need a majority, and a majority has acknowledged this write. That
+// majority lacked the newer write when this call began, so the newer write had not completed yet. The two writes
+// are thus concurrent, and either order is valid. A new timestamp could make readers see this write twice.
 func (t *writeTally) canKeepTimestamp(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, t.ackMask())
 }
@@ -296,8 +296,8 @@ func (t *writeTally) mayHaveBeenRead(targets []cluster.Target) bool {
 // attemptVerdict returns whether the attempt has succeeded, has failed, is pending, or needs a retry with a higher
 // timestamp.
 //
-// Such a retry would apply the write twice if a reader has already seen the written value. The attempt stays
-// pending while too few owners have answered to rule that out, and fails if their answers can no longer arrive.
+// Such a retry would apply the write twice if a reader has already seen the written value. While that is possible
+// and a quorum has not yet stored the write, the attempt stays pending. It fails once that quorum is out of reach.
 func (t *writeTally) attemptVerdict(targets []cluster.Target) replica.Verdict {
 	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {
@@ -331,8 +331,8 @@ func (t *writeTally) allRefusedSoFar() bool {
 	return t.Verdict() == replica.Impossible && t.Acked() == 0 && !t.unsure && t.pending > 0 && defences.Outcomes
 }
 
-// copyFailureDetailsTo copies the state of a failed write into f. If the write lost to a newer write, its outcome
-// is marked as unknown, because owners store even the writes that they reject.
+// copyFailureDetailsTo copies the state of a failed write into f. A write that lost to a newer one has an unknown
+// outcome, because an owner that reports such a conflict has still stored the write.
 func (t *writeTally) copyFailureDetailsTo(f *QuorumFailure, targets []cluster.Target) {
 	f.Received = t.Acked()
 	f.Replicas = ReplicaErrors(targets, t.answers, t.start)
@@ -342,8 +342,9 @@ func (t *writeTally) copyFailureDetailsTo(f *QuorumFailure, targets []cluster.Ta
 	}
 }
 
-// markSilentOwnersSlow records a high latency for the owners that never answered a rejected write. Later rejected
-// writes then stop waiting for those owners, long before the failure detector declares them down.
+// markSilentOwnersSlow records a high latency for the owners that left a write unanswered while another owner
+// reported a conflict. Later writes with a conflict then stop waiting for the silent owners, long before the
+// failure detector declares them down.
 func (t *writeTally) markSilentOwnersSlow(targets []cluster.Target) {
 	waited := run.Since(t.start)
 	for i, a := range t.answers {
@@ -387,17 +388,17 @@ func (t *writeTally) ownersNeedingHint(targets []cluster.Target) (uids []uint64)
 	return uids
 }
 
-// writeVisibilityReports records which owners ever made a last-writer-wins write visible to readers, over all
-// attempts with one timestamp. If the write is overwritten before it succeeds, these reports decide whether to
-// retry (rule: plain-once):
-//   - Visible at a majority: the write counts as applied, and then replaced by a concurrent write.
-//   - Never visible at a majority: no quorum read has returned the value, so a retry is safe.
+// writeVisibilityReports records which owners ever made a last-writer-wins write visible to readers. It covers all
+// attempts with one timestamp. If the write is overwritten before it succeeds, the reports decide whether to retry
+// (rule: plain-once):
+//   - If a majority reports "was visible", the write counts as applied and then replaced by a concurrent write.
+//   - If a majority reports "never visible", no quorum read has returned the value, so a retry is safe.
 type writeVisibilityReports struct {
 	// wasVisible lists the UIDs of the owners that have ever made the write visible to readers.
 	//
-	// neverVisible lists the owners that certainly have not. In every attempt, they answered "never visible" or
-	// refused the write for its outdated epoch. One lost reply disqualifies an owner, because the owner may have
-	// made the write visible in that attempt and then forgotten doing so.
+	// neverVisible lists the owners that answered every attempt with "never visible" or "outdated epoch". An owner
+	// is left out if even one of its replies was lost. That reply may have said "was visible", which the owner need
+	// not remember in a later attempt.
 	wasVisible, neverVisible []uint64
 	verdict                  paxos.WriteVisibility
 }
@@ -443,9 +444,9 @@ func (t *writeTally) collectVisibilityReports(targets []cluster.Target) *writeVi
 // shouldAwaitVisibilityReports reports whether a last-writer-wins write that conflicted with Paxos should wait for
 // more answers.
 //
-// A retry is safe only if a majority of the owners confirms that no reader saw the write. An owner counts only if
-// it has answered every attempt, so the write waits for all responsive owners. The wait ends early if a majority
-// reports that the write was visible.
+// A retry is safe only if a majority of the owners confirms that no reader saw the write. An owner whose answer is
+// missed now cannot count towards that majority in later attempts either. The write therefore waits for all
+// responsive owners, unless a majority has reported that it was visible.
 func (t *writeTally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasSupersededOrPreempted())
 	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.WasVisible {

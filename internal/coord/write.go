@@ -26,8 +26,8 @@ type Write struct {
 	// StrictType makes Mutation fail with a type error if a last-writer-wins put has stored an empty value at the
 	// key. By default such a key is treated as absent.
 	StrictType bool
-	// SkipOtherValues makes Mutation do nothing if the key holds a non-CRDT value, even an empty one. It applies
-	// only to writes through Paxos.
+	// SkipOtherValues leaves the key unchanged, instead of applying Mutation, if the key holds a value that is not
+	// a CRDT. An empty value counts as such a value. The option applies only to writes through Paxos.
 	SkipOtherValues bool
 	// ReturnsValue means that the caller wants the value that results from Mutation.
 	ReturnsValue bool
@@ -106,9 +106,9 @@ func isConditionFailure(err error) bool {
 	return err == errs.NotFound
 }
 
-// newTimestamp issues a write timestamp greater than above. It fails if this node's clock is unreliable or the
-// deadline has passed. The deadline is checked after the clock is read. Otherwise a process pause in between could
-// give a timed-out write a fresh timestamp (rule: not-late).
+// newTimestamp issues a write timestamp that exceeds the given one. It fails if this node's clock is unreliable or
+// the deadline has passed. The deadline is checked after the clock is read. Otherwise a process pause in between
+// could give a timed-out write a fresh timestamp (rule: not-late).
 func (c *Coordinator) newTimestamp(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
 	if err := c.cluster.CheckCanIssueTimestamps(); err != nil {
 		return 0, err
@@ -170,8 +170,8 @@ func chooseWritePath(w *Write, supportsPaxos bool, owners int) writePath {
 func (c *Coordinator) writePathOf(w *Write) writePath {
 	v := c.cluster.View()
 	if v == nil || w.Op != OpUpdate || w.Level == Strong {
-		// The last two arguments are dummies. Either there is no cluster view to supply them, or they do not affect
-		// this write's path.
+		// Paxos support and the number of owners matter only for an Update at a level other than Strong. A node
+		// that has no cluster view yet assumes that Paxos is unsupported.
 		return chooseWritePath(w, false, 0)
 	}
 	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key)))))

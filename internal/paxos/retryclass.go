@@ -10,8 +10,8 @@ const (
 	// Tentative marks a write that needs a majority. It is retried with a new timestamp if too many owners hold a
 	// newer write.
 	Tentative WriteRetryClass = 0
-	// LowLevel marks a write at a consistency level below a majority, such as One. The IDs of causal writes also
-	// decode as LowLevel.
+	// LowLevel marks a write at a consistency level below a majority, such as One. RetryClassOfWrite also returns
+	// LowLevel for causal writes.
 	LowLevel WriteRetryClass = 1
 	// Final marks a majority write that needs no retry with a higher timestamp. Its timestamp already exceeds that
 	// of every write acknowledged before its call began.

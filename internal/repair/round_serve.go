@@ -85,9 +85,10 @@ func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p
 	case m.Epoch != v.Number:
 		err = errs.Stale
 	case !r.cluster.IsDataDirConfirmedCurrent():
-		// Refuse until this node has confirmed that its data directory is not an old copy (rule: older-copy). An old
-		// copy is recognized by a closed timestamp below its peers' horizon. Taking part in a round would raise
-		// that timestamp and erase the evidence.
+		// Refuse until this node has confirmed that its data directory is not an old copy (rule: older-copy). That
+		// check tests whether the directory has missed a tombstone GC round, by comparing its closed timestamp with
+		// the peers' horizon. Taking part in a round now would raise the timestamp, and make an old copy look
+		// current.
 		err = errs.NotReady
 	case m.Step == replica.RoundFloor && !v.Sloppy:
 		err = errs.Invalid
@@ -118,8 +119,9 @@ func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p
 // fenceOldWritesForGCRound makes this node reject writes with timestamps up to m.Horizon, which is the first step
 // of tombstone GC.
 //
-// It returns this node's current actor ID, so that its former IDs can be pruned from version vectors. It returns 0
-// instead if a former ID may have writes above m.Horizon.
+// It returns the actor ID under which this node now writes. That tells tombstone GC which ID to keep when it prunes
+// the node's former IDs from version vectors. The result is 0 if the former IDs must stay, because they may have
+// writes above m.Horizon.
 func (r *Repair) fenceOldWritesForGCRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
 	x := &gcRoundState{
 		horizon:    m.Horizon,
@@ -249,8 +251,8 @@ func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 	others := r.otherOwners(owners)
 	upTo := x.horizon
 	if r.isGCHorizonSaved(x.partitions, x.horizon) {
-		// The coordinator proposes an unchanged tombstone GC horizon when it has seen no new writes. It may simply
-		// have missed them, so compare all records with the other owners, and not only those up to the horizon.
+		// This round does not advance the tombstone GC horizon, because its coordinator has seen no new writes.
+		// Other owners may have new writes all the same, so compare all records, including those above the horizon.
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {

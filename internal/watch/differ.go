@@ -19,8 +19,9 @@ type KeyState[T any] struct {
 	// Hash is computed from the key and from the write IDs (dots) and expiry times of its live values. It is the
 	// same on every node, and is 0 only if the key has no live value.
 	Hash uint64
-	// Deadline is when the last live value expires, in Unix milliseconds, or 0 for never. If the key has no live
-	// value, Deadline is when the value expired, or 0 if it was deleted.
+	// Deadline is the key's expiry time, in Unix milliseconds. If the key has several live values, it is the latest
+	// of their expiry times. An expired key keeps its deadline. It is 0 for a key that never expires or was
+	// deleted.
 	Deadline int64
 	Value    T
 }
@@ -31,11 +32,12 @@ type Update[T any] struct {
 	States iter.Seq[*KeyState[T]]
 	// Whole is true if States is a full snapshot, which means that no other key has a value.
 	Whole bool
-	// CaughtUp is true if the states reflect all writes that were acknowledged before AsOf.
+	// CaughtUp is true if this update brings the consumer up to date with all writes that were acknowledged before
+	// AsOf.
 	CaughtUp bool
 	AsOf     time.Time
-	// Stale is non-nil if the watch may be out of date, and gives the reason. It is set when the node has had no
-	// confirmation for the duration StaleAfter.
+	// Stale is the reason why the watch may be out of date, or nil. It is set if the watch was last known to be up
+	// to date more than StaleAfter ago.
 	Stale error
 }
 
@@ -66,19 +68,20 @@ type Event[T any] struct {
 // A StateDiffer turns states into events by comparing them with what one consumer has already received. It is therefore
 // safe to pass it a state twice, or to pass a full snapshot when the changed keys are unknown.
 type StateDiffer[T any] struct {
-	// inOrder holds the delivered keys that arrived in ascending token order, as most keys of a large snapshot do.
+	// inOrder and others together hold the keys that the consumer has received. A key is appended to inOrder if
+	// that keeps the list sorted by token, which is true of most keys in a large snapshot.
 	inOrder tokenOrderedList[deliveredKeyState]
-	// others holds the delivered keys that arrived out of token order.
+	// others holds the consumer's keys that could not be appended to the sorted list inOrder.
 	others map[string]*deliveredKeyState
 	// deadKeys counts the keys in inOrder that no longer have a value.
 	deadKeys int
 	// snapshots counts the full snapshots that were compared with the delivered keys.
 	snapshots uint32
-	// sum is a checksum of what the consumer has received, and is handed out as the watch's cursor. It equals
-	// emptySum plus the hash of each key's last delivered state.
+	// sum is a checksum of the watch's filter and of the last state that the consumer received for each key. It
+	// serves as the watch's cursor: a resumed watch compares checksums to tell whether the consumer is still up to
+	// date.
 	sum uint64
-	// emptySum is the checksum that serves as the watch's cursor while the consumer has no keys. It is a hash of
-	// the watch's filter.
+	// emptySum is the initial value of sum, before any key is added. It is a hash of the watch's filter.
 	emptySum uint64
 	// resumeCursor is the cursor that the consumer started from. The first full snapshot clears it.
 	resumeCursor string
@@ -89,8 +92,8 @@ type deliveredKeyState struct {
 	key      string
 	hash     uint64
 	deadline int64
-	// snapshot is the number of the latest full snapshot when the key was last seen. If the number is out of date
-	// after a new snapshot, that snapshot did not contain the key.
+	// snapshot is used to detect keys that have disappeared. It is set to the counter StateDiffer.snapshots
+	// whenever the key is seen, so it falls behind if a full snapshot lacks the key.
 	snapshot uint32
 }
 
@@ -161,7 +164,8 @@ func (t *StateDiffer[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) (emi
 	return n.Stale == nil || emit(Event[T]{Kind: Stale, AsOf: n.AsOf, Cause: n.Stale})
 }
 
-// tryResumeFromCursor reports whether a full snapshot matches the consumer's cursor. If so, it marks all the states as
+// tryResumeFromCursor reports whether the consumer already has exactly the given snapshot. It compares the
+// snapshot's checksum with the one in the consumer's cursor. If they match, it marks the whole snapshot as
 // delivered.
 func (t *StateDiffer[T]) tryResumeFromCursor(states iter.Seq[*KeyState[T]]) (same bool) {
 	for s := range states {

@@ -72,8 +72,8 @@ func (a Authenticator) Authenticate(r *http.Request) (access.Caller, *Problem) {
 	return caller, nil
 }
 
-// HasToken reports whether the server has a bearer token of its own, apart from the tokens in the node's access
-// grants.
+// HasToken reports whether the server is configured with a bearer token of its own. Tokens in the node's access
+// grants do not count.
 func (a Authenticator) HasToken() bool { return a.Token != "" || a.SecondToken != "" }
 
 // checkSafeWithoutToken returns an error response if it is unsafe to serve r without a token. It rejects

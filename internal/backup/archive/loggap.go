@@ -12,8 +12,8 @@ type LogGap struct {
 	// Archived is the time span of the log segments before the gap. To fill the gap, an incremental backup must
 	// start at a time within this span, and include all changes after that time.
 	Archived Span
-	// Epoch is a membership epoch in which the partition had the same owners as during the missing writes. The
-	// backup that fills the gap records this epoch in its header.
+	// Epoch identifies who owned the partition during the gap: it is a membership epoch with those owners. The
+	// backup that fills the gap records it in its header.
 	Epoch uint64
 }
 
@@ -28,8 +28,8 @@ type LogPosition struct {
 // partition p, the function returns the oldest gap that an incremental backup of p can fill, or the zero LogGap.
 // ownersSince is the epoch in which the node last saw p's owners change.
 //
-// The search starts at pin, the log position since which the node has retained tombstones. It ends at last, the
-// node's newest log segment.
+// The search covers the log from searchFrom to newestSegment. The node must have retained all tombstones since
+// searchFrom.
 func (h *History) NewLogGapFinder(searchFrom LogPosition, newestSegment *Upload) func(p int, ownersSince uint64) LogGap {
 	chains := h.logSegmentChainsBetween(searchFrom, newestSegment)
 	type cacheKey struct {
@@ -54,8 +54,8 @@ func (h *History) NewLogGapFinder(searchFrom LogPosition, newestSegment *Upload)
 	}
 }
 
-// logSegmentChainsBetween returns a node's gapless runs of log segments, from the run that contains pin to the run that
-// contains last. It returns nil if either is missing.
+// logSegmentChainsBetween returns a node's gapless runs of log segments, from the run with the given start position
+// to the run with the given last segment. It returns nil if either run is missing.
 func (h *History) logSegmentChainsBetween(start LogPosition, last *Upload) []*logSegmentChain {
 	first := h.indexOfSegmentChain(last.UID, start.Stream, start.Through)
 	end := h.indexOfSegmentChain(last.UID, last.Stream, last.Through)
@@ -71,15 +71,16 @@ func (h *History) indexOfSegmentChain(uid, stream uint64, through int64) int {
 	})
 }
 
-// HasAllLogSegmentsUpTo reports whether the archive has every log segment from the start of last's stream up to last.
+// HasAllLogSegmentsUpTo reports whether the archive has the given log segment and all earlier segments of the same
+// stream.
 func (h *History) HasAllLogSegmentsUpTo(last *Upload) bool {
 	i := h.indexOfSegmentChain(last.UID, last.Stream, last.Through)
 	return i >= 0 && h.chains[last.UID][i].first.From <= last.StreamBegan
 }
 
-// unbrokenOwnershipIntervals returns part of the partition's history, as consecutive intervals in which its owners
-// did not change. The first interval contains fromEpoch, and the last begins at toEpoch. The result is nil unless
-// the node uid is known to have been an owner in all of them.
+// unbrokenOwnershipIntervals splits the partition's history at each change of owners. It returns the intervals from
+// the one that contains fromEpoch to the one that begins at toEpoch. The node uid must be known to have been an
+// owner throughout; otherwise the result is nil.
 //
 // Only such a node can fill a gap in its archived log from its disk. A node that lost the partition may have
 // dropped its records, and a node that gained it may have received the data without the tombstones.
@@ -99,12 +100,13 @@ func (c *partitionSetCoverage) unbrokenOwnershipIntervals(uid, fromEpoch, toEpoc
 	return intervals
 }
 
-// findLogGap returns the first unfilled gap in a node's archived log during the ownership interval t, or the zero
-// LogGap. It assumes that all writes before chains[0] are archived.
+// findLogGap returns the first unfilled gap in a node's archived log, or the zero LogGap. It searches only t, a
+// period in which the partition's owners did not change. chains holds the node's gapless runs of log segments, and
+// all writes before chains[0] are assumed to be archived.
 func (c *partitionSetCoverage) findLogGap(chains []*logSegmentChain, t *ownershipInterval) LogGap {
 	current := chains[len(chains)-1]
-	// Collect the complete chains of log segments, oldest first. A chain is complete if the archive has all of the
-	// node's earlier writes in the interval t. After a gap in t, that requires a backup that fills the gap.
+	// Collect the runs of log segments that have no unfilled gap before them, oldest first. Only gaps within the
+	// interval t count.
 	var complete []*logSegmentChain
 	for i, ch := range chains {
 		continuesCompleteChain := func(u *Upload) bool {
@@ -129,7 +131,7 @@ func (c *partitionSetCoverage) findLogGap(chains []*logSegmentChain, t *ownershi
 }
 
 // ownersWithCompleteLog returns the owners whose logs are fully archived since the partition last changed owners.
-// It returns nil unless the archive shows that the current owners directly succeeded the previous ones.
+// It returns nil if the archive may have missed another change of owners just before that one.
 func (c *partitionSetCoverage) ownersWithCompleteLog(b *baseBackup) (nodeUIDs []uint64) {
 	t := &c.intervals[len(c.intervals)-1]
 	if !t.followsPrevious {

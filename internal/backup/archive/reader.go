@@ -40,10 +40,10 @@ type Reader struct {
 
 	sink    RecordSink
 	horizon uint64
-	// blocks holds the table blocks in the current page of the base backup. They were already passed to the sink.
+	// blocks holds the SSTable blocks in the part of the base backup that is being read. The sink has already
+	// received them. They are kept so that removePurgedSiblings can look up a key's record.
 	blocks lsm.Blocks
-	// blockRecords caches the records decoded from the current page's SSTable blocks, by key. It is nil until a
-	// record is needed.
+	// blockRecords caches the decoded contents of the blocks field, by key. It is nil until a record is needed.
 	blockRecords map[string]replica.Record
 	sorter       RecordBuffer
 	token        uint64
@@ -234,8 +234,8 @@ func (r *Reader) findOrAddKeyVersions(key []byte) *keyVersions {
 	return k
 }
 
-// mergeInto merges r into dst, which owns the memory of its value. Most records are duplicates from other owners,
-// and are skipped without copying.
+// mergeInto merges r into dst, and copies the resulting value into dst's buffer. Most records are duplicates from
+// other replicas, and are skipped without copying.
 func mergeInto(dst, r *replica.Record) error {
 	if !r.Found() || (dst.Dot == r.Dot && dst.Deadline == r.Deadline && dst.Same(*r)) {
 		return nil

@@ -35,7 +35,7 @@ const (
 	flushAtClose
 )
 
-// A logUploader uploads the collector's batches as log segments, one at a time.
+// A logUploader uploads batches of this node's recent writes as log segments, one at a time.
 type logUploader struct {
 	archiver *Archiver
 	wake     run.Signal
@@ -44,8 +44,8 @@ type logUploader struct {
 	requestedThrough atomic.Int64
 	// lastBackupEnd is the end time of this node's latest base or incremental backup, in Unix milliseconds.
 	lastBackupEnd atomic.Int64
-	// gapsFilledBeforeStream is the ID of a log stream (a gapless sequence of log segments). Incremental backups
-	// have filled every gap in the archived log before the start of that stream.
+	// gapsFilledBeforeStream is the ID of the log stream that was current when an audit last found no gap to fill.
+	// Any gaps before that stream have been filled by incremental backups.
 	gapsFilledBeforeStream atomic.Uint64
 	// If the upload buffer overflows, records are dropped and a new sequence of log segments begins. overflowStream
 	// is the ID of that sequence. It is reset to 0 once a backup has archived the dropped records.
@@ -123,9 +123,9 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	up.sending = up.archiver.collector.swapBatch(up.free)
 	if !up.sending.full {
-		// Once this batch is uploaded, the store may purge the tombstones written before the position pinPoint.
-		// That would be unsafe if the batch had overflowed, because some deletes might be missing from it. Their
-		// tombstones must stay until a backup has copied them.
+		// The batch has not overflowed, so no delete is missing from it. Once it is uploaded, the store may purge
+		// the tombstones written before pinPoint. After an overflow, tombstones must instead stay until a backup
+		// has copied them.
 		up.sending.pinPoint = pinPoint
 	}
 	up.wake.Clear()
@@ -135,12 +135,11 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	return up.uploadBatch(ctx, when == flushAtClose)
 }
 
-// shouldReleaseTombstones reports whether it is time to let the store purge more of the archived
-// tombstones. The store keeps all tombstones after a log position called the pin. The pin advances every
-// pinInterval, and is set immediately if there is none.
+// shouldReleaseTombstones reports whether it is time to advance the retention pin, the log position after which the
+// store keeps all tombstones. That is the case every pinInterval, and if there is no pin yet.
 //
-// The pin also advances as soon as partitions change owners. If the archived log later has a gap, a backup can fill
-// that gap only for the partitions that the node already owned at the pin.
+// It is also the case as soon as partitions change owners. Until the pin has passed that change, the node could not
+// fill a gap in the archived log for the partitions that it has gained.
 func (up *logUploader) shouldReleaseTombstones() bool {
 	pin := up.archiver.store.Hold.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()
@@ -222,8 +221,8 @@ func (up *logUploader) uploadBatch(ctx context.Context, nodeIsClosing bool) erro
 	pause := up.archiver.newPacer(ctx)
 	w.Pause = func() error {
 		if up.archiver.collector.isBatchNearUploadSize() {
-			// New writes are filling the next buffer, so stop throttling this upload. An overflow would slow
-			// writers down more than an upload at full speed does.
+			// Stop throttling this upload, because new writes are piling up in memory behind it. If their buffer
+			// overflowed, that would slow writers down more than an upload at full speed does.
 			return nil
 		}
 		return pause(pace.Archive)

@@ -27,8 +27,8 @@ type BackupSet struct {
 	cleanUp func()
 }
 
-// OpenCompleteBackupSet opens a set of node backups for a running node to load. It fails if the backups together may lack
-// acknowledged writes.
+// OpenCompleteBackupSet opens a set of node backups for a running node to load. It succeeds only if the backups
+// together are certain to contain all acknowledged writes.
 func OpenCompleteBackupSet(life *run.Lifecycle, fsys vfs.FS, from []string, before time.Time, scratchDir string) (*BackupSet, error) {
 	from, err := series.ChooseBackups(fsys, from, before)
 	if err != nil {
@@ -61,11 +61,11 @@ func OpenCompleteBackupSet(life *run.Lifecycle, fsys vfs.FS, from []string, befo
 	return c, nil
 }
 
-// open opens the backups, and fails if checkSources rejects them.
+// open opens the backups. It passes their summaries to checkSources, and fails if that returns an error.
 //
 // A backup may contain hints, which are not stored in key order. open sorts them by copying them into hintStore,
-// which must be empty, and treats that store as one more backup. The tombstone GC horizons then apply to hints too,
-// so an old hint cannot resurrect a deleted key.
+// which must be empty, and treats that store as one more backup. Merging the backups then checks hints against the
+// tombstone GC horizons like any other record, so an old hint cannot resurrect a deleted key.
 func (c *BackupSet) open(
 	life *run.Lifecycle, fsys vfs.FS, hintStore *store.OfflineStore, from []string, scratchDir, coldDir string,
 	checkSources func([]*store.DirSummary) error,

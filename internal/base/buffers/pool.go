@@ -10,7 +10,7 @@ import (
 // Large buffers are pooled to avoid garbage collections. A node's heap is so small that allocating a few megabytes
 // starts one. Pooled buffers that stay unused are eventually freed by the collector.
 const (
-	// maxSmallBytes is the capacity of the largest buffer that is too small to pool.
+	// Only buffers with a capacity above maxSmallBytes are pooled.
 	maxSmallBytes = 64 << 10
 	// maxSizeClass limits pooled buffers to 4 MiB.
 	maxSizeClass = 22
@@ -46,7 +46,7 @@ func tryMoveToPooledBuffer(b []byte, size int) []byte {
 	return moved
 }
 
-// Recycle makes b available to Reuse. Nothing may refer to its memory afterwards, up to its capacity.
+// Recycle makes b available to Reuse. Afterwards, nothing may refer to any part of b[:cap(b)].
 func Recycle(b []byte) {
 	if !isPooledSize(cap(b)) {
 		return

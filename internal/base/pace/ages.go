@@ -11,14 +11,15 @@ const (
 	// transferStepTime estimates how long a job such as a partition move works between two pauses, including its
 	// wait for the other node.
 	transferStepTime = time.Second
-	// archiveStepTime is the estimated duration of one step of archiving. Low-priority jobs are throttled for this
-	// long after each step. Small uploads are frequent, so a long estimate would throttle those jobs permanently.
+	// archiveStepTime estimates how long archiving works between two pauses. Archiving has priority, so
+	// housekeeping jobs are throttled for that time. Small uploads are frequent, so a long estimate would throttle
+	// those jobs permanently.
 	archiveStepTime = 10 * time.Millisecond
 )
 
 // maxCatchUpPriority limits how long the delivery of missed writes takes priority over tombstone GC and other
-// housekeeping. An overloaded replica may never stop missing writes, and would then hold up GC forever. That would
-// also slow down anti-entropy, which compares the records written since the GC horizon.
+// housekeeping. Without a limit, an overloaded replica that keeps missing writes would hold up GC forever. Stalled
+// GC also slows down anti-entropy, which compares all records written since the GC horizon.
 const maxCatchUpPriority = 2 * time.Minute
 
 // The cooldown after a partition move or a recovery lasts cooldownFactor times as long as that transfer did, but no
@@ -28,9 +29,9 @@ const (
 	maxCooldown    = 10 * time.Minute
 )
 
-// BacklogAges tracks how old each background job's backlog is. The age is the time for which the job has been
-// continuously active on this node. So work that merely waits for an unreachable peer does not age, and both ends
-// of a transfer compute the same age without communicating.
+// BacklogAges tracks how long each background job has been continuously active on this node, and treats that time
+// as the age of the job's backlog. A job that only waits for an unreachable peer is not active, so its backlog does
+// not age. Both ends of a transfer are active together, so they compute the same age without communicating.
 //
 // The zero value has no backlogs. BacklogAges is not safe for concurrent use.
 type BacklogAges [numJobs]struct{ since, until time.Time }
@@ -51,9 +52,9 @@ func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, minBacklogAge
 
 // SchedulePause records and returns how long the job must pause after working for the given time.
 //
-// The pause is proportional to the time worked, and so can be very long on a slow disk. It is normally cut short at
-// the job's deadline, because a late job is entitled to work for a fixed fraction of the time (overdueShare). The
-// cut never gives the job more than that fraction.
+// The pause is proportional to the time worked, and so can be very long on a slow disk. A job that has passed its
+// deadline may run for a fixed share of the time (overdueShare), so the pause normally ends at that deadline.
+// However, it is never shortened so much that the job would exceed that share.
 func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) (pauseLength time.Duration) {
 	pause := g.PauseAfter(worked)
 	outranked := job.isHousekeeping() && (l.HasPriorityWork(now) || l.Cooldown(now) > 0)
@@ -92,11 +93,11 @@ func (l *BacklogAges) HasPriorityWork(now time.Time) bool {
 	return false
 }
 
-// Cooldown returns a factor that is 1 when a partition move or a recovery has just ended, and then falls to 0. It is
-// also 0 while that transfer is running.
+// Cooldown returns how strongly to throttle housekeeping jobs after a partition move or a recovery. The result is 1
+// when such a transfer has just ended, and then falls to 0. During the transfer the result is 0.
 //
-// Tombstone GC waits for these transfers, so it is far overdue when a long one ends. The cooldown makes it speed up
-// gradually. Otherwise all nodes would start to compare their data at full speed, and delay the application's calls.
+// Tombstone GC waits for these transfers, and is far overdue when a long one ends. Without a gradual start, all
+// nodes would then compare their data at full speed, and delay the application's calls.
 func (l *BacklogAges) Cooldown(now time.Time) (factor float64) {
 	for _, job := range []JobKind{Move, Heal} {
 		endedAt := l[job].until.Add(-inactivityTimeout)

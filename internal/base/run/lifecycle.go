@@ -22,8 +22,8 @@ type Settings struct {
 	MaxRequest, MaxClockOffset time.Duration
 }
 
-// WallTimeAt returns the current time of s.Clock. now must be a fresh reading of the system clock. If s.Clock is
-// the system clock, now is returned to save a second reading.
+// WallTimeAt returns the current time of s.Clock. The caller passes a fresh reading of the system clock. If s.Clock
+// is the system clock, WallTimeAt returns that argument instead of reading the clock again.
 func (s *Settings) WallTimeAt(now time.Time) time.Time {
 	if s.SystemClock {
 		return now
@@ -32,8 +32,8 @@ func (s *Settings) WallTimeAt(now time.Time) time.Time {
 }
 
 // A Lifecycle tracks a node's calls and background goroutines from Open to Close. At shutdown the node first
-// refuses new calls, and then requests from other nodes. When the last active call has returned, Stop ends the
-// background work.
+// refuses new calls. Next it refuses requests from other nodes. When the last active call has returned, Stop ends
+// the background work.
 type Lifecycle struct {
 	Settings
 	// Calls counts the active calls, which Close lets finish.
@@ -92,7 +92,7 @@ func (l *Lifecycle) CallDeadline(ctx context.Context) (time.Time, error) {
 	return l.CallDeadlineAt(ctx, Now())
 }
 
-// CallDeadlineAt is like Deadline, but takes the current time as an argument.
+// CallDeadlineAt is like CallDeadline, but takes the current time as an argument.
 func (l *Lifecycle) CallDeadlineAt(ctx context.Context, now time.Time) (time.Time, error) {
 	d := now.Add(l.MaxRequest)
 	if t, ok := ctx.Deadline(); ok && t.Before(d) {

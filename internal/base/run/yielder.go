@@ -10,8 +10,9 @@ const (
 	// maxMeanYieldTime is how long it may take, on average, to get the processor back after yielding it. Beyond
 	// that, an AdaptiveYielder stops yielding for a while.
 	maxMeanYieldTime = 1200 * time.Microsecond
-	// maxCredit limits the time that fast yields can save up to pay for slow ones. It is large enough that a
-	// garbage collection or a brief preemption by the operating system does not suspend yielding.
+	// maxCredit is about the longest single delay that an AdaptiveYielder tolerates after many fast yields. It is
+	// large enough that a garbage collection or a brief preemption by the operating system does not suspend
+	// yielding.
 	maxCredit = 100 * time.Millisecond
 	// When yielding the processor has become too slow, it is suspended for backoffFactor times the duration of the
 	// last yield, up to maxBackoff.

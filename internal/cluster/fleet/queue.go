@@ -35,9 +35,9 @@ func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 }
 
 // ShouldRestartMove reports whether to restart the running partition move, so that it includes the owners that
-// began to shut down after it started. It compares two delays, and picks the shorter:
-//   - With a restart, the handover of the longest-waiting owner starts late by the time that it has already waited.
-//   - Without a restart, the handover of the newly stopping owners starts late by the rest of the running move.
+// began to shut down after it started. It picks the choice that costs less time:
+//   - A restart wastes the time that the longest-waiting owner has spent so far.
+//   - Without a restart, the newly stopping owners must wait for the rest of the running move.
 //
 // It assumes that a move takes half the shutdown grace period. If moves are faster, two of them fit into that
 // period, and either choice finishes in time.

@@ -13,9 +13,9 @@ type ShutdownStep int
 const (
 	Announce  ShutdownStep = iota // record in the cluster's membership that this member is stopping
 	HandOver                      // wait until another member has taken over the data
-	AwaitTurn                     // members stop one at a time; wait until the previous one has restarted
+	AwaitTurn                     // wait for another member to restart, because only one may stop at a time
 	TakeTurn                      // ask to be the one member that may stop now, if stopping is safe
-	Retire                        // the member holds no data; close once most voters know that
+	Retire                        // shut down once most voters know that this member holds no data
 	Close                         // close now and keep the data on disk
 )
 
@@ -84,18 +84,20 @@ func HasTooFewOwners(e *topology.Epoch, centre string) bool {
 	return e.Policy.Owners > 0 && owners < max(e.Policy.Owners, e.Ring.N())
 }
 
-// AreMostEphemeralOwnersStopping reports whether most owners in e have announced their shutdown, and their disks are ephemeral.
+// AreMostEphemeralOwnersStopping reports whether a majority of the owners in e have announced their shutdown. It is
+// always false in a cluster whose nodes keep their disks when they stop.
 func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
 
-// ShouldAbandonPartitionMove reports whether the running partition move is futile. That is the case if all current
-// owners are about to stop and lose their disks, and stopping members would still be a majority of the owners after
-// the move.
+// ShouldAbandonPartitionMove reports whether the running partition move is futile, which it is if both of these
+// hold:
+//   - All current owners are about to stop and lose their disks.
+//   - After the move, a majority of the owners would still be about to stop.
 //
-// Finishing such a move would leave the cluster stuck. The new owners would be too few to serve, yet their presence
-// would keep new nodes from restoring the cluster from its archive.
+// Finishing such a move would leave the cluster stuck. The surviving owners would be too few to serve calls. Yet
+// while they run, the cluster could not be restored from its archive.
 func ShouldAbandonPartitionMove(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })

@@ -157,9 +157,8 @@ func (s *pollResult) memberIDs() (ids []string) {
 	return ids
 }
 
-// dataLossIfExpelled returns the data that may be lost without the given members. During rebalancing it checks both
-// the old and the new owners, because the lost members may have finished the rebalancing without this node's
-// knowledge.
+// dataLossIfExpelled returns the data that may be lost if the given members are expelled. During a partition move
+// it checks both the old and the new owners, because the move may have finished without this node's knowledge.
 func (s *pollResult) dataLossIfExpelled(goneIDs []string) ForcedRecoveryLoss {
 	left := func(i int32) bool { return !s.Standing(int(i)).Lost && !slices.Contains(goneIDs, s.Nodes[i].ID) }
 	return ForcedRecoveryLoss{s.Ring, s.partitionsAtRisk(s.Ring, goneIDs).Union(s.partitionsAtRisk(s.Target(), goneIDs)),

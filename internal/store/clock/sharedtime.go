@@ -12,10 +12,10 @@ import (
 // timestamps at the instant At, and is extrapolated from there. A node's timestamps follow its wall clock while
 // that is close to the majority time, and otherwise follow the majority time (rule: clock-bound):
 //
-//   - Neither one wrong clock nor correcting it affects timestamps.
+//   - When a single clock goes wrong or is corrected, timestamps are not affected.
 //   - When most clocks are set forward, the majority time follows them.
-//   - When most clocks are set back, timestamps stay ahead of them. The majority time then runs slightly slower until
-//     the clocks have caught up.
+//   - When most clocks are set back, timestamps stay ahead of them. The majority time then runs slightly slower
+//     until the clocks have caught up.
 //
 // TTLs always follow wall clocks.
 type MajorityTime struct {
@@ -27,9 +27,9 @@ const (
 	// If the cluster's timestamps are ahead of the wall clock, they advance more slowly by the fraction
 	// 1/slewDivisor until the wall clock has caught up.
 	slewDivisor = 8
-	// restartSlack is extra tolerance for clock skew, on top of MaxClockOffset. It applies while timestamps run
-	// ahead of the wall clock. It allows for a restart of the whole cluster, after which the members resume from
-	// their own last timestamps, which may be seconds apart.
+	// After the whole cluster restarts, the members resume from their own last timestamps, which may be seconds
+	// apart. To allow for that, restartSlack is added to the tolerated clock skew (MaxClockOffset) while timestamps
+	// are ahead of the wall clock.
 	restartSlack = 10 * time.Second
 )
 
@@ -99,8 +99,9 @@ func (c *Clock) physicalTimeAt(monotonicNow, wall time.Time) time.Time {
 	return wall
 }
 
-// clusterOrWallTime returns the cluster-wide time if this node has learned it, and otherwise the wall time. Unlike
-// PhysicalTime, it never falls back to this node's last timestamp, which may be ahead of every other node's clock.
+// clusterOrWallTime returns the wall time, or the time of the majority of the members if that is known and differs
+// by more than MaxClockOffset. It ignores this node's last timestamp, which may be ahead of every other node's
+// clock.
 func (c *Clock) clusterOrWallTime(monotonicNow, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
@@ -108,8 +109,8 @@ func (c *Clock) clusterOrWallTime(monotonicNow, wall time.Time) time.Time {
 	return c.physicalTimeAt(monotonicNow, wall)
 }
 
-// CurrentNonzeroTimestamp returns a current timestamp that other nodes will accept. Unlike Now it never returns 0, so the
-// receiver of a message can always compute its Age.
+// CurrentNonzeroTimestamp returns a current timestamp that other nodes will accept, so that they can tell how old a
+// message is. It works even while this node's timestamps are too far ahead, when the method Now returns 0.
 func (c *Clock) CurrentNonzeroTimestamp() uint64 {
 	if stamp := c.Now(); stamp != 0 {
 		return stamp
@@ -127,8 +128,8 @@ func (c *Clock) Age(stamp uint64) time.Duration {
 // SkewBeyondLimit returns how far stamp is beyond the latest timestamp that a healthy member could issue now. The result
 // is zero or negative for an acceptable timestamp.
 //
-// The limit is based on the later of the wall time and the cluster-wide time. If all wall clocks are set forward,
-// other members may issue timestamps from the new time while this node's cluster-wide time still lags.
+// The limit is based on the later of the wall time and PhysicalTime. The wall time matters when all clocks have
+// just been set forward, because other members may adopt the new time before this node does.
 func (c *Clock) SkewBeyondLimit(stamp uint64) time.Duration {
 	now := run.Now()
 	wall := c.life.WallTimeAt(now)

@@ -22,7 +22,7 @@ const Bytes = 16
 // addition does not cancel a record that was logged twice (rule: equal-sums).
 type Sum struct{ lo, hi uint64 }
 
-// A RecordHasher computes keyed hashes of records. Only someone who knows the key can search for two sets of
+// A RecordHasher hashes records with a secret. An attacker who lacks the secret cannot search for two sets of
 // records with the same Sum.
 type RecordHasher struct{ block cipher.Block }
 
@@ -105,8 +105,8 @@ type timeBucket struct {
 	sum       Sum
 }
 
-// add adds the checksum x, whose timestamps must lie within one bucket. If there are too many buckets, it first
-// calls mergeOldest.
+// add merges x into the bucket for its time range, and creates that bucket if necessary. If the list is full, two
+// old buckets are merged to make room. x must not cross a multiple of bucketWidth.
 func (s *TimeBuckets) add(x timeBucket, bucketWidth, compareUpTo uint64) {
 	first := x.low - x.low%bucketWidth
 	i := len(*s)
@@ -134,8 +134,8 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 func (s *TimeBuckets) mergeOldest(bucketWidth, compareUpTo uint64) {
 	i := 0
 	for (*s)[i].low/bucketWidth <= compareUpTo/bucketWidth && compareUpTo/bucketWidth <= (*s)[i+1].high/bucketWidth {
-		// Do not merge these buckets: together they span compareUpTo. That happens at most twice, so i stays in
-		// range.
+		// Try the next pair, because merging this one could mix records from before and after compareUpTo. At most
+		// two pairs contain that timestamp, so i stays in range.
 		i++
 	}
 	*s = slices.Replace(*s, i, i+2, (*s)[i].mergedWith((*s)[i+1]))
@@ -179,8 +179,8 @@ type ChecksumTable struct {
 	width   uint64
 	horizon func(partition int) replica.Horizon
 	buffer  []RecordSum
-	// newest holds the time bucket that each partition is currently adding to. When a record from another time
-	// range arrives, that bucket is moved to the buckets field.
+	// newest holds each partition's most recently updated time bucket, so that most writes touch only this array.
+	// An entry moves to the partition's list in buckets when a record from another time range replaces it.
 	newest  []timeBucket
 	buckets []TimeBuckets
 }
@@ -224,8 +224,8 @@ func (t *ChecksumTable) flushBuffer() {
 	t.buffer = t.buffer[:0]
 }
 
-// flushNewestBucket brings a partition's list of checksums up to date by adding the bucket that is still being
-// filled. If that bucket lies entirely at or below the tombstone GC horizon, it is no longer needed and is dropped.
+// flushNewestBucket moves a partition's bucket from t.newest to t.buckets. It drops the bucket instead if all its
+// records are at or below the tombstone GC horizon, where checksums are no longer needed.
 func (t *ChecksumTable) flushNewestBucket(partition int) {
 	if x, at := t.newest[partition], t.horizon(partition); x.high > at.Recorded {
 		t.buckets[partition].add(x, t.width, at.Promised)

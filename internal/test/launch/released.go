@@ -16,9 +16,10 @@ import (
 // exitNoHistory is the exit status of tools/released.sh in a clone that lacks the release.
 const exitNoHistory = 3
 
-// BuildAgainstRelease is like Build, but uses a released version of kvstore. -trimpath lets all tests share that
-// version's build cache entries although their directories differ. Inlining is disabled, which cuts compile time by
-// a quarter, because no test depends on a release's speed.
+// BuildAgainstRelease is like BuildAgainstSource, but uses a released version of kvstore.
+//
+// It builds with -trimpath, so that tests in different directories share the build cache. It also disables
+// inlining, which cuts compile time by a quarter. No test depends on a release's speed.
 func BuildAgainstRelease(t testing.TB, source, version string, files ...string) (program string) {
 	t.Helper()
 	flags := []string{"-trimpath", "-gcflags=example.com/kvstore/...=-l -dwarf=false"}
