@@ -189,7 +189,8 @@ func (s *pollResult) unresponsiveAmong(ids []string) []string {
 
 // partitionsAtRisk returns the partitions that may lose acknowledged writes if the members in goneIDs, and those
 // already declared lost, never return. A partition with such an owner is at risk if a majority of its owners are
-// gone or have lost data. The same test applies within each data centre that has several owners.
+// gone or have lost data, because a write may have reached only that majority. The same test applies within each
+// data centre that has several owners.
 func (s *pollResult) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
 	mostGone := func(owners []int32, p int) bool {
 		away := 0
