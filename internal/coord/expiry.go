@@ -60,8 +60,8 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 	}
 	oldest, newest, _ := vclock.EncodedDots(rec.Value) // The read has already validated the encoding.
 	if oldest == newest {
-		// The record has a single value, so its expiry cannot uncover an older sibling. There is no need to decode
-		// it.
+		// The record has a single value, so its expiry cannot uncover an older sibling. This shortcut saves
+		// decoding most counters.
 		return false
 	}
 	set, _ := rec.Set()

@@ -19,7 +19,7 @@ import (
 var errOverwritten = errors.New("newer writes have overtaken what was read")
 
 // readRepair writes a read's merged record to the stale targets, and waits until enough targets hold it. Waiting
-// ensures that once a read has returned a write, the next read sees it too (invariant I4).
+// ensures that once a quorum read has returned a write, the next quorum read sees it too (invariant I4).
 //
 // mustReread asks the caller to repeat the read, in two cases:
 //   - The repair has not succeeded, but an unreachable owner has reconnected and can take part in a retry.

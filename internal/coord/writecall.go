@@ -66,8 +66,8 @@ type writeResult struct {
 	// apply the write twice.
 	higherBallotPromised bool
 	// canKeepTimestamp is set if this write needs no higher timestamp, although some owner holds a newer write. A
-	// majority of the owners still lacked the newer write when this call began. The two writes are thus concurrent,
-	// and either order is valid.
+	// majority of the owners still lacked the newer write when this call began, so that write had not completed
+	// yet. The two writes are thus concurrent, and either order is valid.
 	canKeepTimestamp bool
 	// mayHaveBeenRead is set if a quorum read may have returned the write before a newer write replaced it.
 	mayHaveBeenRead bool

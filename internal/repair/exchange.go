@@ -113,8 +113,8 @@ type outgoingExchange struct {
 	bytesPerToken int
 	result        ExchangeResult
 	// timeoutStep determines the timeout of messages that carry records. It must not grow during a session, because
-	// the peer decides from one message how long to wait for the next. A slower message could find the session
-	// closed.
+	// the peer uses the timeout of one message to decide how long to wait for the next. A slower message could find
+	// the session closed.
 	timeoutStep pace.BackoffLevel
 	allowance   *pace.SlowLinkBackoff
 }

@@ -19,9 +19,9 @@ const (
 	// delivered hints. The suffix gives the age. For example, "archive/late/10" means that an unarchived record's
 	// timestamp may be up to 2^10 below the saved UnarchivedTimestampBound.
 	keyLateWrite = "archive/late/"
-	// maxLogFloors limits the number of saved UnarchivedTimestampBounds. While the archived log has an unfilled
-	// gap, each new log stream adds one. At the limit the second oldest is dropped, because the oldest says how far
-	// back the gap reaches.
+	// maxLogFloors limits the number of bounds in UnarchivedTimestampBounds.saved. While the archived log has an
+	// unfilled gap, each new log stream adds one. At the limit the second oldest is dropped, because the oldest
+	// says how far back the gap reaches.
 	maxLogFloors = 8
 )
 

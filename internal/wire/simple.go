@@ -17,8 +17,8 @@ const (
 	// simpleVersionHead is how the encoded version of a last-writer-wins value begins: a length, a format byte and
 	// an empty version vector. The write's timestamp and actor follow.
 	simpleVersionHead = "\x12\x01\x00"
-	// simpleVersionTail is how the encoded version of a last-writer-wins value ends. It encodes a zero Version.Own,
-	// a field that only causal writes use.
+	// simpleVersionTail is how the encoded version of a last-writer-wins value ends. It encodes the field
+	// Version.Own, which is zero in a simple result.
 	simpleVersionTail  = "\x00\x00"
 	simpleFloorAt      = len(simpleVersionHead)
 	simpleTailAt       = simpleFloorAt + 16

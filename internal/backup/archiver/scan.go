@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// A base or incremental backup is split between partitions into uploads of about uploadBytes, so that an error
-	// wastes little work. Uploads get smaller after an interruption, and larger again when they take a small
+	// A base or incremental backup is split at partition boundaries into uploads of about uploadBytes, so that an
+	// error wastes little work. Uploads get smaller after an interruption, and larger again when they take a small
 	// fraction of uploadTime.
 	uploadBytes = 256 << 20
 	uploadTime  = 10 * time.Second

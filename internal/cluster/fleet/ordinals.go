@@ -85,8 +85,8 @@ func (p *rolePlanner) ownersAreStable(centreMembers []int) bool {
 //
 // When several pods with low ordinals stop together, usually the whole StatefulSet is stopping, and the higher pods
 // have yet to announce it. Making the higher pods owners is then risky: if the StatefulSet restarts with fewer
-// pods, they do not come back. So the data is copied immediately, but ownership changes only when a stopping owner
-// is running out of time to shut down.
+// pods, they do not come back, and their data is missing. So the data is copied immediately, but ownership changes
+// only when a stopping owner is running out of time to shut down.
 func ShouldDelayHandover(e, next *topology.Epoch, members []Member) bool {
 	if !e.Policy.Persistent {
 		return false
