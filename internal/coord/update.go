@@ -266,7 +266,7 @@ type Step struct {
 	SetChange *SetChange
 }
 
-// A SetChange is a Redis command's mutation of a CRDT set, in a form that can be applied without decoding. The Set
+// A SetChange is a Redis command's mutation of a CRDT set, which can be applied without decoding the set. The Set
 // field is the encoded value that the command's Update function received. That function must have checked that:
 //   - the mutation is valid,
 //   - the write timestamps stored in the CRDT cannot overflow, and

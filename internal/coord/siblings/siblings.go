@@ -48,8 +48,8 @@ func ReplaceSeenSiblings(
 
 // withoutExpired returns a copy of set without its expired siblings. There are two exceptions, which keep old data
 // from coming back:
-//   - A CRDT into which Paxos has merged other siblings hides those siblings from readers. It stays while set
-//     contains an unexpired one.
+//   - A CRDT into which Paxos has merged other siblings hides those siblings from readers. It stays as long as
+//     one of the hidden siblings is still in set and has not expired.
 //   - The tombstone of an emptied set or map stays, because it records the removed items.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := findPaxosMergedCRDT(set)
