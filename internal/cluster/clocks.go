@@ -89,8 +89,9 @@ func (e clockOffsetEstimate) compare(other clockOffsetEstimate) int {
 	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.uncertainty, other.uncertainty))
 }
 
-// mostPreciseOverlapping returns the estimate with the smallest uncertainty among those whose error intervals
-// overlap e's, including e itself. In practice, it prefers a nearby member's clock reading to a distant member's.
+// mostPreciseOverlapping returns the most precise estimate that is compatible with e, which may be e itself. Two
+// estimates are compatible if their error intervals overlap. In practice, this prefers a nearby member's clock
+// reading to a distant member's.
 func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate) clockOffsetEstimate {
 	best := e
 	for _, other := range others {
@@ -138,9 +139,10 @@ func (c *Cluster) wallTime() time.Time {
 	return c.life.Clock()
 }
 
-// AgreedNowForExpiry is like NowForExpiry, but ignores a wall clock jump of more than MaxClockOffset until a majority
-// has confirmed it. Writes and watches use it for TTLs, so that one wrong clock cannot shift an expiry by more than
-// MaxClockOffset (rule: agreed-expiry).
+// AgreedNowForExpiry returns the time that writes and watches use for TTLs. It is normally the same as
+// NowForExpiry. If the local wall clock jumps by more than MaxClockOffset, the jump is ignored until a majority of
+// the clocks agrees on the new time. So one wrong clock cannot shift an expiry by more than MaxClockOffset
+// (rule: agreed-expiry).
 func (c *Cluster) AgreedNowForExpiry() time.Time { return c.clampToExpiryWatermark(c.agreedWallTime()) }
 
 // agreedWallTime returns the corrected wall time, ignoring any clock jump that a majority has not confirmed yet.
@@ -201,8 +203,8 @@ func (c *Cluster) CheckCanIssueTimestamps() error {
 // Polling also helps to detect two processes that run with the same node ID:
 //   - A connected voter is polled even if it seems dead. It may be ignoring this node because another process has
 //     this node's ID, and its reply would say so.
-//   - A live voter without a connection is always polled, which opens one. The connection identifies the voter's
-//     process, in case a second process claims the voter's ID.
+//   - An unconnected live voter is always polled, in order to connect to it. This node then knows which process has
+//     the voter's ID, and can recognize a second process that claims it.
 func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
@@ -289,10 +291,11 @@ func (c *clockMonitor) expireReadingsLocked() {
 }
 
 // compareClockWithMajorityLocked reports whether the local wall clock is close to a majority of the voters' clocks,
-// judging by recent readings. It also updates the clock correction and the majority's time.
+// judging by recent readings. It also updates the local clock's correction, the agreed wall time, and the time on
+// which timestamps are based.
 //
-// Each reading is compared twice, as of when it was taken and as of now, because the local clock may have jumped in
-// between.
+// The local clock may have jumped since a reading was taken. So each reading is compared both with what the local
+// clock showed then, and with what it shows now.
 func (c *clockMonitor) compareClockWithMajorityLocked() (confirmed bool) {
 	c.expireReadingsLocked()
 	wall := c.cluster.life.Clock()
@@ -353,8 +356,8 @@ func (c *clockMonitor) compareClockWithMajorityLocked() (confirmed bool) {
 // and agrees with a majority of the wall clocks.
 func (c *clockMonitor) updateMajorityTimeLocked(wall time.Time, isWallConfirmed bool) {
 	if len(c.mu.readings) == 0 || c.countVotersWithReadingsLocked() < c.quorumSizeLocked() {
-		// Too few voters have reported their clocks. Timestamps keep advancing from the last cluster-wide time that
-		// was set.
+		// Too few voters have reported their clocks, so skip this update. Timestamps keep advancing from the
+		// time that the previous update set.
 		return
 	}
 	stamp, shared := c.cluster.store.Clock.StampForClockSync(c.cluster.Ready())
@@ -406,11 +409,12 @@ func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.MajorityTime {
 	return clock.MajorityTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
 }
 
-// countRespondingVoters returns how many voters count as responding, including this node if it votes.
-//
-// If only a sample of a large cluster is polled, every voter counts unless it has rejected this node as a
-// duplicate. Otherwise a voter counts if it has recently reported its time. In that case a new node gets 0 until
-// all live voters have replied, because its clock must start above the highest timestamp of any voter.
+// countRespondingVoters returns how many voters have recently reported their time, including this node if it votes.
+// There are two exceptions:
+//   - While only a sample of a large cluster is polled, all voters count, except those that have rejected this node
+//     as a duplicate.
+//   - While all voters are polled, the result on a new node is 0 until every live voter has replied. The node's
+//     clock must start above the highest timestamp of any voter.
 func (c *clockMonitor) countRespondingVoters() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -428,9 +432,9 @@ func (c *clockMonitor) countRespondingVoters() int {
 	return c.countVotersWithReadingsLocked()
 }
 
-// isUnknownToGossip reports whether gossip has not mentioned the member at all, although this node has run for a
-// full failure detection timeout. This identifies members that died before any running node started, which gossip
-// never declares dead.
+// isUnknownToGossip reports whether this node has run for a full failure detection timeout without any gossip about
+// the member. That happens if the member died before any running node started. Gossip never declares such a member
+// dead.
 func (c *clockMonitor) isUnknownToGossip(id string) bool {
 	_, heard := c.cluster.GossipStates()[id]
 	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.failureDetectionTime()

@@ -101,8 +101,9 @@ func (m *membership) areAllOwnersGone() bool {
 	return m.isCertainNoLiveSeedMatches(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// isCertainNoLiveSeedMatches reports whether it is certain that no running seed satisfies the given predicate. A refused
-// connection proves that a seed is down. A timeout does not, because the network may be partitioned.
+// isCertainNoLiveSeedMatches reports whether every other seed can be ruled out, either because it is down or
+// because the predicate rejects it. A refused connection proves that a seed is down. A timeout does not, because
+// the network may be partitioned.
 func (m *membership) isCertainNoLiveSeedMatches(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.configuredAddrs() {

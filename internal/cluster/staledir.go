@@ -13,14 +13,16 @@ import (
 // recorded, this node's disk must have been rolled back. After each start, a node requests every voter's horizons
 // along with its time, and does not trust its directory until it has compared them.
 
-// Comparing tombstone GC horizons does not detect a very recent backup, whose horizons are still current. Nodes
-// therefore also tell each other whether they were started from a backup. A node started that way is stale if
-// another owner still has its original directory. If all owners were started from backups, the whole cluster has
-// been restored, and none is stale.
+// A data directory that comes from a very recent backup can be stale even though its tombstone GC horizons are
+// current. Nodes therefore also tell each other whether they were started from a backup. A node started that way is
+// stale if another owner still has its original directory. If all owners were started from backups, the whole
+// cluster has been restored, and none is stale.
 
-// appendGCHorizons extends an OpClock reply, so that its recipient, uid, can detect whether its own data directory
-// is stale. The first added field says whether this node was started from a backup. The rest are the tombstone GC
-// horizons of the partitions that both nodes own, run-length encoded as (count, timestamp) pairs.
+// appendGCHorizons extends an OpClock reply to the member with the given UID. That member uses the added fields to
+// detect whether its data directory is stale. They are:
+//   - whether this node was started from a backup;
+//   - the tombstone GC horizons of the partitions that both nodes own, run-length encoded as (count, timestamp)
+//     pairs.
 func (c *clockMonitor) appendGCHorizons(reply []byte, uid uint64) []byte {
 	v := c.cluster.View()
 	if v.Node(uid) == nil {
@@ -59,8 +61,8 @@ func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 	return !c.mu.horizonsCompared[id]
 }
 
-// repliesAwaitingStaleDirCheck returns the peers' replies whose tombstone GC horizons have yet to be compared with the
-// local data directory. The comparison shows whether the directory is an old copy.
+// repliesAwaitingStaleDirCheck returns the peers' clock readings that carry unchecked tombstone GC horizons.
+// Checking these horizons shows whether the local data directory is an old copy.
 func (c *clockMonitor) repliesAwaitingStaleDirCheck() (byNodeID map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -16,8 +16,11 @@ import (
 // notice it.
 const HedgeAfter = 100 * time.Millisecond
 
-// An owner is slow if its read latency exceeds slowFactor times the fastest owner's latency, plus slowSlack. The
-// latencies exclude the network round trip. A quarter of the round trip is added to the limit to allow for jitter.
+// An owner is slow if its read latency exceeds:
+//
+//	slowFactor * fastest owner's latency + slowSlack + round trip / 4
+//
+// The latencies exclude the network round trip. The last term allows for network jitter.
 const (
 	slowFactor = 4
 	slowSlack  = 5 * time.Millisecond
@@ -134,8 +137,8 @@ func (t *Target) CompareLastStallTime(u *Target) int {
 	return cmp.Compare(t.Health.stalledAt.Load(), u.Health.stalledAt.Load())
 }
 
-// isPreferredTo reports whether a read should try t before u. It compares Rank, network distance, the last stall,
-// and the zone, in that order.
+// isPreferredTo reports whether a read should try t before u. In order of importance, it prefers the target that
+// has the lower Rank, is nearer, has gone longer without a very slow read, and is in this node's zone.
 func (t *Target) isPreferredTo(u *Target) bool {
 	if order := t.Rank() - u.Rank(); order != 0 {
 		return order < 0

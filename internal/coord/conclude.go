@@ -16,7 +16,8 @@ func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *paxosBatch) error {
 	q := p.queue
 	record, step := p.chooseRecordAndAction(b)
 	failure := *p.failure
-	// Clear Unknown, so that afterwards it says only whether an owner may have stored this attempt's record.
+	// failure.Unknown means that an owner may have stored a write. Clear it, so that it describes only this
+	// attempt.
 	failure.Unknown = false
 	var err error
 	if step.RunsAcceptPhase() {
@@ -40,14 +41,14 @@ func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *paxosBatch) error {
 	if err == errPreempted {
 		return nil
 	}
-	// Only the call that started this Paxos phase receives the error, and it may have written nothing. Report an
-	// unknown outcome only if that call's own write may have been stored.
+	// The batch may hold several calls, but this error goes only to the call that started the Paxos phase. Report
+	// an unknown outcome only if that call's own write, if any, may have been stored.
 	failure.Unknown = p.failure.Unknown
 	return failure.ErrorWithCause(err)
 }
 
-// sendPaxosAccept asks the owners to accept the batch's record. It returns errPreempted if a higher ballot may succeed.
-// After an error, f.Unknown says whether an owner may have stored the record.
+// sendPaxosAccept asks the owners to accept the batch's record. It returns errPreempted if the accept failed but is
+// worth retrying with a higher ballot. After an error, f.Unknown says whether an owner may have stored the record.
 func (p *paxosPhaseRunner) sendPaxosAccept(b *paxosBatch, record vclock.Set, f *QuorumFailure) error {
 	sent := run.Now()
 	err := p.coord.runPaxosAccept(p.ctx, &b.ballot, b.buildRecordForAccept(record), f, p.deadline)
@@ -64,9 +65,10 @@ func (p *paxosPhaseRunner) sendPaxosAccept(b *paxosBatch, record vclock.Set, f *
 	return err
 }
 
-// chooseRecordAndAction returns the batch's next step, and the record that the key holds if the step succeeds. It marks
-// the writes as sent while holding the queue lock. A call that gives up concurrently therefore either cancels the
-// batch in time, or learns that its write was sent.
+// chooseRecordAndAction returns the batch's next step, and the record that the key holds if the step succeeds.
+//
+// If the step is to send the batch's writes, they are marked as sent under the same lock as the decision. So a call
+// that gives up concurrently either cancels the batch in time, or learns that its write was sent.
 func (p *paxosPhaseRunner) chooseRecordAndAction(b *paxosBatch) (record vclock.Set, step paxos.BatchAction) {
 	if b.replace != nil {
 		b.found.SetValuesToPropose(*b.replace)
@@ -132,9 +134,9 @@ func (b *paxosBatch) factsForNextActionLocked(q *keyQueue) paxos.BatchSummary {
 
 // markWritesSentLocked tells every queued call that the batch is being sent.
 //
-// Calls outside the batch need to know too, because the batch may erase the proof that their earlier attempts took
-// effect. That proof is a receipt in the stored value, which keeps only one per node (rule: receipts). A call that
-// may have lost its receipt must report an unknown outcome instead of writing twice
+// Calls outside the batch need to know too. Such a call may rely on a receipt in the stored value to learn whether
+// its earlier attempt took effect. The value keeps only one receipt per node, so this batch may overwrite it
+// (rule: receipts). The call must then report an unknown outcome instead of writing twice
 // (TestCallThatSitsOutABatchLosesItsReceipt).
 func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 	b.sent = true
@@ -148,9 +150,11 @@ func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 	}
 }
 
-// buildRecordForAccept returns the record to send in the Paxos accept. It holds the new value and, if they fit the
-// size limit, the old causal siblings. Owners must keep those siblings until the new value is chosen
-// (rule: replace-when-chosen). Otherwise this could happen (TestSimLosingBallotKeepsLowWrites):
+// buildRecordForAccept returns the record to send in the Paxos accept. It adds the key's existing causal writes as
+// siblings of the new value, unless the record would become too large.
+//
+// Owners must keep those writes until Paxos has chosen the new value (rule: replace-when-chosen). Otherwise this
+// could happen (TestSimLosingBallotKeepsLowWrites):
 //
 //  1. A causal write at consistency level One is acknowledged, and only owner A has it.
 //  2. Ballot 10 reads that write and computes a new value. The accept reaches only A, and replaces the write.
@@ -173,12 +177,12 @@ func (p *paxosPhaseRunner) removeReplacedSiblings(b *paxosBatch, record vclock.S
 	}
 }
 
-// recordFailedAcceptLocked records a failed Paxos accept in each call that wrote in the batch. mayBeStored means that
-// an owner may have stored the batch's record anyway.
+// recordFailedAcceptLocked tells each call that wrote in the batch that the Paxos accept has failed. mayBeStored
+// means that an owner may have stored the batch's record anyway.
 //
 // If a newer put reached a majority first, nobody has read the calls' writes, so the calls may safely run again
-// (TestSimOvertakenUpdateRunsAgain). That must be recorded now. A retry could not tell from the stored value,
-// because the put erases the value's list of applied Paxos writes.
+// (TestSimOvertakenUpdateRunsAgain). The calls must be told so now. They could not find out during a retry, because
+// the put erases the stored value's list of applied Paxos writes.
 func (b *paxosBatch) recordFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 	// If a newer put reached a majority first, the batch's writes were never visible. That holds only if the key
 	// was empty or had a last-writer-wins value. A key with causal writes may keep the batch's value as a readable

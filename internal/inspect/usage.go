@@ -84,8 +84,8 @@ func (s *usageCollector) isReplicaUpToDate(memberIndex int32, partition int) boo
 }
 
 // chooseOwnerToCountKeys returns the index of the member that should count the partition's keys, or -1 if none can.
-// In order of importance, it favors an owner that is up to date, is in this data centre, and has the preferred
-// index.
+// It favors owners that are up to date, and then those in this data centre. The preferred argument is the index of
+// the member that wins a tie, or -1.
 func (s *usageCollector) chooseOwnerToCountKeys(partition, preferred int) (memberIndex int) {
 	best := -1
 	bestRank := 0

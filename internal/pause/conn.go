@@ -35,16 +35,17 @@ func (l *pauseTrackingListener) Accept() (net.Conn, error) {
 type pauseTrackingConn struct {
 	net.Conn
 	watch *Watch
-	// checkedPauses is the number of process pauses that this connection has accounted for. If the process has
-	// paused since, the next input may have been delayed by that pause.
+	// checkedPauses is how many times the process had paused when this connection was last checked for delayed
+	// input. If the process has paused again since, the next input may have been delayed.
 	checkedPauses atomic.Uint64
 	// late is set once data on this connection may have been delayed by a pause of the process. It is never
 	// cleared.
 	late atomic.Bool
 }
 
-// Read reads from the socket. If the first input after a process pause is available within quietPeriod, it may have
-// arrived during the pause. From then on, the function Late returns true for this connection.
+// Read reads from the socket, and checks the first input after each process pause. That input may have arrived
+// during the pause if Read waited less than quietPeriod for it after the process resumed. Read then marks the
+// connection as late for good.
 func (c *pauseTrackingConn) Read(p []byte) (int, error) {
 	began := c.watch.now()
 	n, err := c.Conn.Read(p)
@@ -87,7 +88,7 @@ func Late(c net.Conn) (waitedThroughPause bool) {
 		return false
 	}
 	_, b := watched.watch.renewHeartbeatIfDue(Longest)
-	// The order of the loads matters. Read sets watched.late before it updates checkedPauses, so loading them in
-	// the reverse order cannot miss a pause that a concurrent Read is recording.
+	// Load checkedPauses before watched.late. A concurrent call to Read stores them in the opposite order, so at
+	// least one of the two loads reveals the delayed input.
 	return watched.checkedPauses.Load() != b.pauses || watched.late.Load()
 }

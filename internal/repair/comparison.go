@@ -172,7 +172,7 @@ func (c *replicaComparison) yieldToClients(ctx context.Context, timer *throttleP
 	return err
 }
 
-// A throttlePauseTimer tracks the pauses of one scan or series of lookups.
+// A throttlePauseTimer times the pauses that a scan or a series of lookups makes in order to yield to clients.
 type throttlePauseTimer struct {
 	resumedAt time.Time
 	// overslept is the time by which earlier pauses were too long. It is deducted from the next pauses. Otherwise a
@@ -368,17 +368,17 @@ func (s recordDigests) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 	return b.Tree(), nil
 }
 
-// mustExistOnAllOwners reports whether every owner must have r, because r is no newer than the tombstone GC
-// horizon. It returns false for a tombstone or expired value that an owner may have purged. Current peers do not
-// send such records, but older releases still send the expired values.
+// mustExistOnAllOwners reports whether every owner must have r. That is true of records at or below the tombstone
+// GC horizon, except for tombstones and expired values that an owner may have purged. This release does not send
+// such purgeable records, but older releases still send the expired values.
 func (c *replicaComparison) mustExistOnAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)
 }
 
-// isLostLocally reports whether this node has silently lost a record that the peer sent. If this node's tombstone
-// GC horizon is ahead of the peer's, it may have purged expired records that the peer still keeps. A missing record
-// then proves nothing, and the result is false.
+// isLostLocally reports whether this node should already have the peer's record r, but has silently lost it. It
+// returns false if this node's tombstone GC horizon is ahead of the peer's, because this node may then have purged
+// expired records that the peer still keeps.
 func (c *replicaComparison) isLostLocally(r replica.KeyRecord) bool {
 	if !c.mustExistOnAllOwners(r) {
 		return false

@@ -34,7 +34,8 @@ const (
 	// slow with several data centres, where there are thousands of replica sets and each step needs a WAN round
 	// trip.
 	maxConcurrentRounds = 4
-	// stepTries is the maximum number of attempts at a step of a tombstone GC round that makes no progress.
+	// stepTries limits how often an owner is asked to perform one step of a tombstone GC round. The count restarts
+	// whenever the owner reports progress.
 	stepTries = 30
 	// maxNoSpaceRestarts limits how often a tombstone GC round restarts with fewer partitions because an owner's
 	// disk is full. Restarts are costly, because the other owners must repeat their work.
@@ -92,8 +93,8 @@ func (r *Repair) runDueGCRounds(nextIdleGroup *int) (untilNextRun time.Duration)
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
 		case r.gcHorizonIfIdle(v, g) != 0 || g.Partitions.Overlaps(v.InMove):
-			// The partitions have no new writes or are being rebalanced, so their next tombstone GC round is not
-			// urgent.
+			// Do nothing in this case. Partitions that are idle or being rebalanced do not need an early next
+			// round.
 		case r.roundSizes.isLimited(g):
 			leftOut.Store(true)
 		default:
@@ -175,9 +176,10 @@ func (r *Repair) runGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 }
 
 // tryGCRound takes all owners through each step of a tombstone GC round. This node goes last, so that the other
-// owners check the proposed timestamp against their clocks first. Any failure ends the round, but the owners'
-// promises to reject older writes remain. If an owner rejects a step, the result lists the partitions that caused
-// it.
+// owners first check the new GC horizon against their clocks.
+//
+// Any failure ends the round, but owners that have begun to reject writes below the new horizon keep doing so. If
+// an owner rejects a step, the result lists the partitions that caused the rejection.
 func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon uint64) (lost ring.Set, err error) {
 	if r.cluster.IsClockWrong() {
 		return nil, errs.ClockSkew
@@ -207,9 +209,9 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 			}
 		}
 		if m.Step == replica.RoundRecord && unchangedHorizon == 0 {
-			// Tell the owners which actor IDs they all use now, so that CRDT counters can combine the subtotals of
-			// actors that no longer write. The list is tied to the horizon and must never change, so it is sent
-			// only with a new horizon.
+			// Send the owners' current actor IDs. Any other actor no longer writes, so CRDT counters can combine
+			// the subtotals of those actors. The IDs are sent only when the GC horizon advances, because the list
+			// for a given horizon must never change.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
@@ -279,9 +281,9 @@ func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster
 	}
 }
 
-// keepGCRoundAlive contacts all owners except skipUID, so that they do not time out a tombstone GC round. It does
-// so by repeating the request to fetch missing records, and returns an error unless all of them have finished that
-// step.
+// keepGCRoundAlive contacts all owners except skipUID, so that they do not time out a tombstone GC round. As a
+// ping, it repeats the request to fetch missing records. It therefore returns an error not only if an owner has
+// failed, but also if one is still fetching.
 func (r *Repair) keepGCRoundAlive(m replica.RoundStep, skipUID uint64) error {
 	var unfinished error
 	m.Step = replica.RoundMerge
@@ -333,7 +335,8 @@ func (r *Repair) RequestGCRoundStep(uid uint64, m replica.RoundStep) (replica.Ro
 		return reply, errs.FromStatus(reply.Status)
 	}
 	a := r.sendGCRoundStep(uid, &m)
-	// Decode the reply even after an error, because a rejection may list the lost partitions.
+	// Decode the reply even after an error, because a rejection may list the partitions in which the member has
+	// lost data.
 	reply, err := replica.DecodeRoundReply(a.Body)
 	return reply, cmp.Or(a.Err, err)
 }
@@ -359,9 +362,9 @@ func (r *Repair) sendGCRoundStep(uid uint64, m *replica.RoundStep) cluster.Answe
 // GC rounds still run with the unchanged horizon. They compare the replicas, so the coordinator notices writes that
 // only other owners accepted.
 //
-// After the last write, the horizon must still advance twice before the replica set counts as idle. Horizons are
-// how a node detects that it was restored from an old disk snapshot (rule: older-copy), and one advance is not
-// enough for that:
+// After the last write, the horizon must still advance twice before the replica set counts as idle. A node detects
+// that it was restored from an old disk snapshot when its peers have a horizon that it does not remember agreeing
+// to (rule: older-copy). With only one advance, that check could miss a stale snapshot:
 //
 //  1. A node agrees to a new horizon, and a snapshot is taken of its disk.
 //  2. Later in the same round, the node fetches a delete that it had missed.
@@ -394,8 +397,8 @@ func (h *recentGCHorizons) record(v *cluster.View, partitions ring.Set, horizon 
 	}
 }
 
-// minAcrossPartitions returns the minimum, over the partitions, of their latest and of their second-latest
-// tombstone GC horizon. A result is 0 if it is unknown for any partition.
+// minAcrossPartitions returns the lowest current tombstone GC horizon of the partitions, and their lowest previous
+// horizon. A result is 0 if it is unknown for any partition.
 func (h *recentGCHorizons) minAcrossPartitions(v *cluster.View, partitions ring.Set) (last, previous uint64) {
 	h.Lock()
 	defer h.Unlock()
@@ -414,9 +417,9 @@ func (h *recentGCHorizons) minAcrossPartitions(v *cluster.View, partitions ring.
 const (
 	// idleRoundsPerInterval is how many replica sets without new writes get a tombstone GC round per roundInterval.
 	idleRoundsPerInterval = 6
-	// maxIdleIntervals is the longest that an idle replica set goes without a tombstone GC round, in units of
-	// roundInterval. After a longer wait, monitoring could report GC as stalled. This limit overrides
-	// idleRoundsPerInterval if there are hundreds of sets, as with several data centres.
+	// An idle replica set gets a tombstone GC round at least once every maxIdleIntervals * roundInterval. After a
+	// longer wait, monitoring could report GC as stalled. With hundreds of replica sets, as with several data
+	// centres, this takes more rounds than idleRoundsPerInterval would allow.
 	maxIdleIntervals = 20
 )
 
@@ -482,8 +485,9 @@ const (
 	// If an owner is estimated to need more than longFetchTime to finish fetching its missing records, the
 	// tombstone GC round restarts with fewer partitions.
 	longFetchTime = time.Minute
-	// roundSizeFactor is the largest factor by which the number of partitions grows from one tombstone GC round to
-	// the next. The number shrinks by this factor if an owner times out without reporting progress.
+	// roundSizeFactor limits how fast tombstone GC rounds grow: a round includes at most this many times as many
+	// partitions as the previous one. If an owner times out without reporting progress, the next round is smaller
+	// by the same factor.
 	roundSizeFactor = 8
 	// fullFetchProgress stands for 100% when an owner reports its progress in fetching missing records.
 	fullFetchProgress = 1 << 40

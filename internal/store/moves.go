@@ -79,8 +79,9 @@ func (m *PartitionMoves) load(place *Place) {
 	m.store.JoinFence.MarkHasData()
 }
 
-// stateForEpoch returns the moveState for a new epoch, and the partitions that start moving to this node. It makes
-// those partitions reject writes older than the move. The caller must reset their tombstone GC horizons.
+// stateForEpoch prepares this node for a new epoch. It returns the new move state, and the partitions that start
+// moving to this node. As a side effect, those partitions begin to reject writes older than the move. The caller
+// must reset their tombstone GC horizons.
 //
 // old may be nil or several epochs behind. Store.changing must be held.
 func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set, err error) {
@@ -185,9 +186,9 @@ func (m *PartitionMoves) DropLeftoverPartitions() error {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if st.leftover.Overlaps(s.Place().Owned) {
-		// Some of the partitions were assigned back to this node while they were being deleted. Mark the data as
-		// missing, so that it is fetched from the other owners. This must follow the deletion, which clears such
-		// marks.
+		// Some of the partitions were assigned back to this node while they were being deleted. Tell the engine
+		// that data may be missing, so that it is fetched from the other owners. Doing so earlier would not work,
+		// because DropRanges makes the engine forget that a range lacks data.
 		if err := s.tree.Doubt(0, LastToken, false); err != nil {
 			return errs.FromEngine(err)
 		}
@@ -217,8 +218,9 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 	}
 }
 
-// MarkPartitionsReceived records that some partitions have been copied completely from their old owners. Those that
-// are new to this node stop being marked as missing data. It fails if this node lost data during the copy.
+// MarkPartitionsReceived records that some partitions have been copied completely from their old owners. For the
+// partitions that are new to this node, it also clears any record of an earlier data loss. It fails if this node
+// lost data during the copy.
 //
 // horizons maps each partition to its old owners' tombstone GC horizon. This node takes that horizon or the move's
 // start time, whichever is earlier. Writes made during the move may have reached only this node, so its horizon

@@ -26,9 +26,9 @@ const (
 	lateOwnerPenalty = 10 * tick
 	// maxLoads is the maximum number of concurrent initial loads. Each load holds two pages per owner.
 	maxLoads = 8
-	// largeLoadKeys is the number of keys above which an initial load counts as large. After a large load, the
-	// scans of the remaining owners are delayed briefly, to leave CPU time for sending the watchers their first
-	// snapshot.
+	// largeLoadKeys is the number of keys above which an initial load counts as large. Owners that took no part in
+	// a load are scanned after it. After a large load these scans are delayed briefly, to leave CPU time for
+	// sending the watchers their first snapshot.
 	largeLoadKeys = 1 << 16
 )
 
@@ -40,7 +40,7 @@ type initialLoad struct {
 	plan          *requiredReadQuorums
 	serial        uint64
 	sources       []ownerSyncState  // all owners of the watched keys
-	scannedOwners []*ownerSyncState // the read quorum of owners whose pages are fetched and compared together
+	scannedOwners []*ownerSyncState // the owners that this load scans; they form a read quorum
 	links         []wire.LinkID     // the ID of each scanned owner's long poll when the load began
 	size          cacheSizeEstimator
 }
@@ -64,8 +64,8 @@ func (h *Hub) readClocks() clockReadings {
 
 // maybeStartLoadLocked starts a new cache's initial load once a read quorum of owners is reporting changes.
 //
-// answeredLink leads to the owner that has just replied. If that owner's version is too old to report changes,
-// there is no initial load. The cache is then filled by scanning each owner separately.
+// answeredLink is the long poll that an owner has just answered. If that owner runs a release that cannot report
+// changes, there is no initial load. The cache is then filled by scanning each owner separately.
 func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 	confirmed := func(s *ownerSyncState) bool { return s.subscribed }
 	if answeredLink.unsupported {
@@ -97,8 +97,8 @@ func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 	wc.hub.startTask(l.run)
 }
 
-// run performs the initial load, and then schedules separate scans of the remaining owners. If the load fails,
-// every owner is scanned separately.
+// run loads the cache from a read quorum of owners, and then schedules a separate scan of each other owner. If the
+// load fails, every owner is scanned separately.
 func (l *initialLoad) run() {
 	f := l.cache
 	h := l.cache.hub
@@ -342,8 +342,8 @@ func peekNextRecord(pages []owner.WatchScanReply) (first *replica.KeyRecord, agr
 	return first, agreed
 }
 
-// addAgreedRecordLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
-// agrees.
+// addAgreedRecordLocked adds a new key to the watch cache. A read quorum of owners has returned the same record r
+// in their scans, so the key needs no separate read.
 func (wc *watchCache) addAgreedRecordLocked(key string, r replica.Record, at time.Time) *cacheEntry {
 	e := wc.addEntryLocked(key, true)
 	if wc.ended == nil {

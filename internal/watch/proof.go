@@ -39,8 +39,8 @@ type requiredReadQuorums struct {
 
 // A readQuorum describes which owners must answer a read, for partitions that have the same owners.
 type readQuorum struct {
-	// owners lists the partitions' owners as indexes into requiredReadQuorums.owners. Element i corresponds to bit i in the
-	// bitmask that is passed to need.Met.
+	// owners lists the nodes that can count towards this quorum, as indexes into requiredReadQuorums.owners.
+	// need.Met takes a subset of them as a bitmask, in which bit i stands for owners[i].
 	owners []int
 	need   replica.Need
 }
@@ -112,8 +112,8 @@ func (q *readQuorum) isMetBy(sources []ownerSyncState, matches func(*ownerSyncSt
 	return q.need.Met(set)
 }
 
-// changesReportedUpTo returns the latest time T for which enough owners to form a read quorum have each reported
-// all the writes that they had stored by T (rule: watch-quorum).
+// changesReportedUpTo returns the latest time up to which a read quorum of owners has reported its changes. Each of
+// these owners has reported every write that it had stored by then (rule: watch-quorum).
 func (q *readQuorum) changesReportedUpTo(sources []ownerSyncState) (latest monotonicTime) {
 	for _, candidate := range q.owners {
 		at := sources[candidate].writesKnownUpTo()
@@ -162,8 +162,8 @@ func (wc *watchCache) pollOwnersForNewWatcherLocked(start monotonicTime) {
 	}
 }
 
-// wakeNewWatchersLocked wakes the new watchers whose first snapshot is ready, so that they need not wait for
-// the next tick. It first updates how far the cache has caught up.
+// wakeNewWatchersLocked wakes the new watchers whose first snapshot is ready, so that they need not wait for the
+// next tick. To find them, it first recomputes the time up to which the cache has all acknowledged writes.
 func (wc *watchCache) wakeNewWatchersLocked() {
 	before := wc.asOf
 	if wc.ended != nil || before >= wc.newestWatcherStart {
@@ -177,8 +177,7 @@ func (wc *watchCache) wakeNewWatchersLocked() {
 	}
 }
 
-// wakeNewWatchersLocked wakes the new watchers of every watch cache that has now caught up with their start
-// time.
+// wakeNewWatchersLocked wakes the new watchers whose first snapshot is ready, in all watch caches.
 func (h *Hub) wakeNewWatchersLocked() {
 	h.mu.awaited = slices.DeleteFunc(h.mu.awaited, func(f *watchCache) bool {
 		f.wakeNewWatchersLocked()
@@ -190,7 +189,7 @@ func (h *Hub) wakeNewWatchersLocked() {
 }
 
 // isLoadingLocked reports whether the cache is still loading keys and is making progress. It returns false if reads
-// are failing, or if too few owners for a read quorum are healthy. An owner is healthy if its change reports are
+// are failing, or if the healthy owners do not form a read quorum. An owner is healthy if its change reports are
 // recent or its scan is advancing.
 func (wc *watchCache) isLoadingLocked(now monotonicTime) bool {
 	busy := func(s *ownerSyncState) bool { return s.isMakingProgress(now) }

@@ -35,10 +35,10 @@ type ReadResult struct {
 	At     time.Time
 }
 
-// writesMissingFromCache describes the writes that the cached state of a dirty entry may be missing.
+// writesMissingFromCache records why a cached key may be out of date, and since when.
 type writesMissingFromCache struct {
-	// earliestAckAt is a lower bound on when the writes that are missing from the cache were acknowledged. The
-	// cache cannot claim to be up to date beyond this time.
+	// earliestAckAt is the earliest time at which a missing write can have been acknowledged. The cache cannot
+	// claim to be up to date beyond this time.
 	earliestAckAt monotonicTime
 	// reported is the union of the versions that owners have reported. The entry stays dirty until a read includes
 	// them all.
@@ -273,8 +273,8 @@ func expiryTimeOfRemovedValue(old *KeyState[ReadResult], r ReadResult) (unixMill
 			return r.At.UnixMilli()
 		}
 		if !newest.Dot.IsZero() {
-			// Use the tombstone's timestamp as the deletion time. A tombstone without a timestamp is not a delete,
-			// but a Paxos no-op on an absent key.
+			// Use the tombstone's timestamp as the deletion time. The check above excludes a Paxos no-op on an
+			// absent key, which looks like a tombstone without a timestamp.
 			gone = vclock.StampTime(newest.Dot.Stamp)
 		}
 	}

@@ -84,9 +84,9 @@ func (c PendingChanges) All(yield func(*KeyState[ReadResult]) bool) {
 	}
 }
 
-// Poll returns the next update without waiting, or ok == false if there is none. The changed keys are available
-// both as n.States and as changes. An empty update means that the initial load is still running. Poll returns an
-// error if the watch cache has been closed.
+// Poll returns the next update without waiting, or ok == false if there is none. The caller can either iterate over
+// the changed keys with n.States, or pop them one by one from the returned PendingChanges. An empty update means
+// that the initial load is still running. Poll returns an error if the watch cache has been closed.
 func (w *Watcher) Poll() (n Update[ReadResult], changes PendingChanges, ok bool, err error) {
 	changes, ok, err = w.takeUpdate(&n)
 	if n.Whole && len(changes) <= maxSortedKeys {

@@ -28,17 +28,19 @@ type KeyFilter struct {
 // nodes and restarts.
 type LinkID struct{ Node, Serial uint64 }
 
-// A ChangePollRequest polls an owner for changed keys. It replaces any request that is still pending on the same link.
-// The encoding is:
+// A ChangePollRequest polls an owner for changed keys. It replaces any pending request with the same LinkID. Its
+// fields are encoded in this order, with numbers as uvarints:
 //
-//	to | epoch | node | serial | number | after | wait | count | (feed | flags 1 | key)*
+//	To | Epoch | Link.Node | Link.Serial | Number | After | Wait | len(Changes) | (Feed | flags | Key)*
+//
+// The flags byte of each change holds Prefix and End.
 type ChangePollRequest struct {
 	To, Epoch uint64
 	Link      LinkID
 	// Number increases with each poll that has the same LinkID.
 	Number uint64
-	// After acknowledges a reply: it is the Number of the last poll whose reply the sender has processed. Zero asks
-	// the owner to open the link if it does not exist.
+	// After is the Number of the last poll whose reply the watching node has processed. It acknowledges that reply.
+	// Zero asks the owner to register the LinkID if it is new.
 	After   uint64
 	Wait    time.Duration
 	Changes []WatchSubscriptionChange
@@ -52,10 +54,12 @@ type WatchSubscriptionChange struct {
 	End bool
 }
 
-// A ChangePollReply lists the watched keys that have changed on an owner. It follows a reply header with status OK, and
-// is encoded as:
+// A ChangePollReply lists the watched keys that have changed on an owner. It follows a reply header with status OK.
+// Its fields are encoded in this order:
 //
-//	flags 1 | held | count | (feed | key | history)*
+//	flags | Held | len(Reports) | (Feed | Key | History)*
+//
+// The flags byte holds Gone, More and Skipped.
 type ChangePollReply struct {
 	// Gone is true if the owner does not know the request's LinkID, or has stopped collecting changes for it.
 	Gone bool

@@ -57,8 +57,8 @@ type BucketClient struct {
 	requests run.Semaphore
 	// gets limits concurrent reads. Time spent waiting for this semaphore does not count towards a read's timeout.
 	gets run.Semaphore
-	// readSlots reduces the number of concurrent large reads on a slow network link: the slower the link, the more
-	// of the maxGets slots each read takes. readSlotsLock is held while a read acquires its slots.
+	// readSlots limits concurrent large reads on a slow network link. It has maxGets slots, and a read takes more
+	// of them as the link gets slower. readSlotsLock is held while a read acquires its slots.
 	readSlots, readSlotsLock run.Semaphore
 	// RetryReadsLonger makes failed reads retry for about a minute. It must be set before the first request.
 	RetryReadsLonger bool
@@ -70,8 +70,8 @@ type BucketClient struct {
 	bytesRead, bulkBytesWritten atomic.Int64
 }
 
-// NewBucketClient returns a client that encrypts with the first of the keys. Without secret keys, it reads and writes
-// plain text.
+// NewBucketClient returns a client that encrypts with keys[0]. If keys describes an unencrypted archive, the client
+// reads and writes plain text.
 func NewBucketClient(b Bucket, keys Keys) *BucketClient {
 	return &BucketClient{
 		bucket: b, keys: keys, requests: run.NewSemaphore(maxRequests),
@@ -227,8 +227,9 @@ func (r *BucketClient) get(ctx context.Context, name Name, offset, length int) (
 
 var errStillListed = errors.New("an object is listed, but not found")
 
-// verifyAbsentFromListing returns an error unless the bucket's listing confirms that an object is missing. A proxy may
-// briefly answer "not found" while its server is down, and the error makes the caller retry the read.
+// verifyAbsentFromListing double-checks a "not found" answer by listing the bucket, and returns nil if the object
+// is really missing. An error makes the caller retry the read. The check is needed because a proxy may briefly
+// answer "not found" while its server is down.
 func (r *BucketClient) verifyAbsentFromListing(ctx context.Context, name string) error {
 	page, err := r.bucket.List(ctx, name[:len(name)-1])
 	switch {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// This file computes the times at which one owner's data is archived. coverage.go describes the model and combines
-// the owners.
+// This file computes the points in time to which one owner's data can be restored. coverage.go describes the model,
+// and combines the results of all owners.
 
 // A logSegmentChain is a sequence of one node's log segments without a gap. It contains everything that the node
 // logged from first.From through last.Through. A crash, a full buffer or a lost object ends a chain, and pruning
@@ -26,9 +26,8 @@ func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) (unixMillis int64) 
 	return never
 }
 
-// coversDurationOfBackup reports whether the given backup began and ended during this chain of log segments, and
-// belongs to the ownership interval t. If so, the segments contain the writes that arrived while the backup was
-// running.
+// coversDurationOfBackup reports whether this chain contains the writes that arrived while the given backup was
+// running. The backup must also have been taken in t, a period in which the partition's owners did not change.
 func (c *logSegmentChain) coversDurationOfBackup(backup *Upload, t *ownershipInterval) bool {
 	duringChain := backup.Stream == c.first.Stream && c.first.From <= backup.From && backup.Through <= c.last.Through
 	return duringChain && t.first <= backup.Epoch && backup.Epoch < t.next
@@ -45,7 +44,7 @@ func (c *logSegmentChain) reachesStartOfIncrementalBackup(incremental *Upload) b
 type idleNodeAssumption int
 
 const (
-	// assumeNothing assumes nothing about the time after the last log segment.
+	// assumeNothing means that the node may have had writes at any time after its last log segment.
 	assumeNothing idleNodeAssumption = iota
 	// assumeStillIdle assumes that an idle node stays idle until its next heartbeat.
 	assumeStillIdle
@@ -66,18 +65,18 @@ func (h *History) logCompleteUntil(ch *logSegmentChain, assumed idleNodeAssumpti
 	return last.Through
 }
 
-// coverageStartTimes says from when one node's data can be restored from the archive:
-//   - held is the earliest time for which the archive has everything on the node's disk.
-//   - logged is the earliest time for which it has all of the node's writes since the partition's owners changed.
+// coverageStartTimes holds the earliest points in time to which one node's data can be restored:
+//   - held applies to everything on the node's disk.
+//   - logged applies only to the writes that the node has received since the partition's owners changed.
 //
 // Both are Unix milliseconds, or the constant never if there is no such time.
 type coverageStartTimes struct{ held, logged int64 }
 
-// fullyArchivedSpansOfOwner returns the times for which one owner's data can be rebuilt from the base backup b and
-// the owner's own uploads. t is a period in which the partition's owners did not change.
-//   - At the times in held, everything on the owner's disk can be rebuilt.
-//   - At the times in logged, at least the writes that it received during t can be rebuilt. This is a superset of
-//     held.
+// fullyArchivedSpansOfOwner returns the points in time to which one owner's data can be restored, using the base
+// backup b and the owner's own uploads. t is a period in which the partition's owners did not change. There are two
+// results:
+//   - held applies to everything on the owner's disk.
+//   - logged applies only to the writes that the owner received during t. It is a superset of held.
 func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 	uid uint64, t *ownershipInterval, b *baseBackup, assumed idleNodeAssumption,
 ) (held, logged Spans) {
@@ -104,8 +103,8 @@ func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 
 		through := c.history.logCompleteUntil(ch, assumed)
 		if ch.timeNodeEnteredEpoch(t.next) < never {
-			// The log continues past the end of the interval t, so it includes the node's last write in t. The
-			// writes of t therefore stay restorable forever, even if the log has gaps later.
+			// This chain continues past the next change of owners, so it includes the node's last write before that
+			// change. A later gap in the log cannot affect the writes up to that point.
 			through = never
 		}
 		held = union(held, spanBetween(from.held, through))
@@ -147,8 +146,8 @@ func (c *partitionSetCoverage) nodeRestorableSince(ch *logSegmentChain, t *owner
 	return since
 }
 
-// coverageStartWithGapsFilled returns when a node's data becomes restorable again after a gap in its archived log.
-// That can be sooner if an incremental backup contains the changes made during the gap. The parameters are:
+// coverageStartWithGapsFilled returns the earliest restorable times after a gap in a node's archived log. It takes
+// into account the incremental backups that contain the changes made during the gap. The parameters are:
 //   - from: the times to return if no backup fills the gap.
 //   - ch: the log segments that follow the gap.
 //   - earlier: this function's results for the node's previous chains of log segments.

@@ -57,13 +57,12 @@ type cursor struct {
 	cutoff int64
 }
 
-// advance moves to the next record whose token is at least fromToken.
-//
-// In a base backup, advance never leaves the current page, because the caller must process each page's SSTable
-// blocks. It signals the end of the page by setting c.token to endToken.
-//
-// In other uploads, advance returns without a record when it enters a new page, and sets c.pageUnopened. The next
-// call decodes that page. This way idle cursors use little memory.
+// advance moves to the next record whose token is at least fromToken. If the current page has no such record,
+// advance returns without one:
+//   - In a base backup, it stays on the page and sets c.token to endToken, because the caller must process each
+//     page's SSTable blocks.
+//   - In other uploads, it moves to a later page, if there is one, and sets c.pageUnopened. Decoding is left to the
+//     next call, so that idle cursors use little memory.
 func (c *cursor) advance(fromToken uint64) error {
 	if c.pageUnopened && c.hi >= fromToken {
 		if err := c.decodeCurrentPage(); err != nil {

@@ -8,33 +8,34 @@ import (
 // This file chooses the uploads that pruning deletes, using only headers in memory. prune.go describes the model
 // and the invariants.
 //
-// keepFrom is the earliest time that must stay restorable. Pruning keeps the newest base backup from which keepFrom
-// can be restored, and some later ones. It keeps the log from that backup's horizon, the time up to which the
-// backup contains every write.
+// keepFrom is the earliest time that must stay restorable. Pruning keeps the newest base backup that can restore
+// that time, and some later ones. A base backup contains every write up to its horizon, so only the log after the
+// horizon is kept.
 //
 //	     backup's horizon   backup finished   keepFrom
 //	------------|------------------|-------------|-------->  time
 //	log deleted | log kept
 
-// findObsoleteUploads returns, in deletion order, the uploads that are not needed to restore any time since
-// keepFrom. It also returns the retained uploads that replace them. To keep restores fast, it retains an extra base
-// backup every spacing milliseconds.
+// findObsoleteUploads returns the uploads that can be deleted, in deletion order. Times at or after keepFrom stay
+// restorable. It also returns the base backups and partition placements that are kept.
+//
+// Extra base backups are kept to make restores fast. The spacing argument is the interval between them, in
+// milliseconds.
 func (c *Catalog) findObsoleteUploads(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
 	heads := c.sortedUploadNames()
 	// A restored cluster needs its parent cluster's uploads until it has base backups of its own. inherited maps
 	// each such parent to the earliest time that must stay restorable.
 	inherited := map[*History]int64{}
 	for i, h := range slices.Backward(c.Histories) {
-		// Find the earliest time of this cluster that must stay restorable. It may precede keepFrom if a newer
-		// cluster was restored from this one and still needs its uploads. Newer clusters are visited first, so
-		// inherited[h] is already set.
+		// Find the retention cutoff for the cluster h. It is normally keepFrom, but can be earlier if another
+		// cluster was restored from h and still needs h's uploads. The loop visits newer clusters first, so such a
+		// need is already recorded in the inherited map.
 		from := min(keepFrom, cmp.Or(inherited[h], never))
 		if i == len(c.Histories)-1 {
 			from = min(from, h.Covered.LatestTime())
 		}
 		if from <= 0 {
-			// Delete nothing while no point in time can be restored. Any upload may then hold the last copy of its
-			// data.
+			// No point in time can be restored, so any upload may hold the last copy of its data. Keep them all.
 			return nil, nil
 		}
 		r := h.planRetention(from, spacing)
@@ -96,8 +97,8 @@ func (h *History) planRetention(from, backupSpacingMillis int64) *retentionPlan 
 			} else {
 				r.bases[b.upload] = true
 			}
-			// Keep the log from b.horizon, up to which the base backup is complete. Keeping it only from when the
-			// backup was taken would lose writes:
+			// The base backup is complete only up to b.horizon, so keep all of the log after that time. Keeping
+			// only the log after the backup was taken would lose writes:
 			//
 			//   1. At time 25 B and C acknowledge a write, which A misses. So b.horizon stays below 25.
 			//   2. At 40 A takes a base backup, which lacks the write.
@@ -135,19 +136,19 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	return (isOld || isIntact) && !r.deletionWouldLookLikeLoss(n)
 }
 
-// deletionWouldLookLikeLoss reports whether an integrity check would mistake the deletion of an obsolete base
-// backup for data loss. A node's last log segment refers to the node's latest backup. The check expects that backup
-// to exist as long as it is newer than the latest restorable time (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
+// deletionWouldLookLikeLoss reports whether the archive's integrity check still expects an obsolete base backup to
+// exist. Each node's log names that node's newest backup. The check expects this backup until the archive can be
+// restored to the time at which the backup ended, or later (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
 func (r *retentionPlan) deletionWouldLookLikeLoss(base Name) bool {
 	last := r.history.LastLogSegment(base.UID)
 	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.LastBackupEnd
 	return isNamed && base.Through > r.history.Covered.LatestTime()
 }
 
-// baseBackupsToKeep returns the base backups needed to restore any time at or after since. To keep restores fast,
-// it adds the newest backup, and one for every spacing milliseconds.
+// baseBackupsToKeep returns the base backups needed to restore any time t >= since. To keep restores fast, it adds
+// the newest backup, and others at regular intervals. The spacing argument is that interval, in milliseconds.
 //
-// Two nodes may prune concurrently with different retention cutoffs (since). If the cutoffs are at most spacing apart,
+// Two nodes may prune concurrently with different retention cutoffs. If the cutoffs differ by at most one interval,
 // all times after the later cutoff stay restorable.
 func (c *partitionSetCoverage) baseBackupsToKeep(since, spacing int64) (kept []baseBackup) {
 	if len(c.bases) == 0 || c.history.endTimeMillis() < since {
@@ -168,12 +169,11 @@ func (c *partitionSetCoverage) baseBackupsToKeep(since, spacing int64) (kept []b
 	covered := c.bases[soonFirst].covered
 	for i := soonFirst + 1; i < len(c.bases); i++ {
 		b := c.bases[i]
-		// When looking for the newest base backup, ignore those from which nothing can be restored yet:
+		// When looking for the newest base backup, consider only those that a restore can already use:
 		//
 		//   1. A uploads a base backup, from which the present can be restored.
-		//   2. B uploads one that is complete only up to an earlier time. The other owners have not yet uploaded
-		//     all their writes since that time.
-		//   3. If A's backup were deleted, a restore would need an older one and the whole log since.
+		//   2. B uploads a newer one that lacks recent writes. It is unusable until the other owners upload those writes.
+		//   3. If A's backup were deleted now, a restore would need an older backup and all of the log after it.
 		//
 		// TestABaseThatCoversNothingReplacesNoOther reproduces this.
 		isNewest := !slices.ContainsFunc(c.bases[i+1:], func(next baseBackup) bool { return next.covered != nil })

@@ -16,20 +16,21 @@ import (
 )
 
 // A crash or an overflow of the upload buffer leaves a gap in the node's archived log. An incremental backup fills
-// the gap from the node's disk. Meanwhile the store retains all tombstones from a position called the pin, so that
-// the backup includes deletes (rule: archive-hold).
+// the gap from the node's disk. That backup must include deletes, so the store retains all tombstones written after
+// the retention pin, the point up to which its writes are archived (rule: archive-hold).
 //
 // The archive itself shows which gaps are still open (archive.LogGap). The node also tracks the range of timestamps
 // that the missing records can have, so that the backup can skip all other records (rule: archive-gap).
 
 const (
-	// Every floorInterval, the node saves a lower bound for the timestamps of its future writes.
+	// floorInterval is how often the node saves a lower bound for the timestamps of its future writes. After a
+	// crash, only the records above that bound need to be backed up.
 	floorInterval = 5 * time.Second
 	// floorLag is subtracted from the current time when the node saves a lower bound for the timestamps of its
 	// future writes. It allows for writes that already have a timestamp but have not arrived yet.
 	floorLag = 2 * time.Second
 	// maxGapBounds limits the number of log gaps whose timestamp ranges the node remembers. At the limit, the
-	// second oldest is forgotten.
+	// second oldest range is forgotten. The oldest is kept, because it also covers the later gaps.
 	maxGapBounds = 64
 
 	// maxWaitForUploadingMember limits how long a node waits, after a change of owners, for the log of a member
@@ -43,9 +44,9 @@ const (
 	maxMoveDelay = 2 * time.Minute
 )
 
-// A gapTimestampRange bounds the timestamps of the records that a gap in the archived log may have left out. For a
-// range r, they lie in (r.Stamp, r.ceiling]. The gap begins at r.Through, and ends where the node's current log
-// stream begins.
+// A gapTimestampRange bounds the timestamps of the records that may be missing from the archived log. The
+// timestamps lie in (Stamp, ceiling]. The bounds apply to the records logged after the time in the Through field,
+// and before the node's current log stream began.
 type gapTimestampRange struct {
 	store.UnarchivedTimestampBound
 	ceiling uint64
@@ -59,9 +60,9 @@ type gapBackupPlan struct {
 	gapTimestampRange
 	pin   *store.ArchivePosition
 	epoch uint64
-	// needsLogFrom is the time at which the archived log resumed, if the backup relies on that log for later
-	// writes. Otherwise it is zero. It is stored as the backup's start time, so that a restore also reads the log
-	// from then on.
+	// needsLogFrom is set if the planned backup may omit the writes made after the gap, because the archived log
+	// has them. It is the time at which the log resumed, or zero. It is stored as the backup's start time, so that a
+	// restore also reads the log from then on.
 	needsLogFrom int64
 }
 
@@ -73,9 +74,9 @@ func (a *Archiver) loadGapTimestampRanges() {
 	}
 }
 
-// recordBufferOverflow remembers the timestamp range of the records that a full upload buffer has dropped. It also
-// widens the ranges of older unfilled gaps to include the writes since then. ended is the last log segment before
-// the overflow, and next is the first batch after it.
+// recordBufferOverflow remembers the timestamp range of the records that a full upload buffer has dropped. If
+// earlier gaps in the log are still unfilled, their ranges are widened to cover all writes up to the end of the new
+// gap. The arguments are the last log segment before the overflow, and the first batch after it.
 func (a *Archiver) recordBufferOverflow(ended store.ArchivedSegment, next *logBatch) {
 	bound := gapTimestampRange{
 		UnarchivedTimestampBound: store.UnarchivedTimestampBound{Stream: ended.Stream, Through: ended.Through,
@@ -129,7 +130,8 @@ func (m *maintenanceWorker) planUploadForOldestLogGap(s *auditSnapshot, gaps map
 }
 
 // planBackupForGap plans the smallest incremental backup that fills a gap in the archived log. If the missing
-// records' timestamps are unknown, the backup takes everything newer than the tombstone GC horizons in s.pin.
+// records' timestamps are unknown, the backup uses the tombstone GC horizons from before the gap (s.pin.Horizons),
+// and includes every newer record.
 func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBackupPlan {
 	fill := &gapBackupPlan{pin: s.pin, epoch: gap.Epoch}
 	fill.ceiling = math.MaxUint64
@@ -137,8 +139,8 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, bound := range a.mu.gapBounds {
-		// Find a bound on the timestamps of the records that are missing from the log. Any bound from before the
-		// log gap is valid. Use the last one, which is the narrowest.
+		// Find a timestamp range that contains the records missing from the log. A remembered range applies if
+		// its log position is at or before the start of the gap. Use the last such range, which is the narrowest.
 		applies := bound.Through < gap.Archived.From || (bound.Stream == gap.Stream && bound.Through <= gap.Archived.Through)
 		if applies && bound.generation == fill.generation && s.history.HasAllLogSegmentsUpTo(s.last) {
 			fill.gapTimestampRange = bound
@@ -146,13 +148,13 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 		}
 	}
 	fill.Stream = gap.Stream
-	// The backup claims to contain all changes since fill.Through, including deletes. That time must not be earlier
-	// than s.pin, where the store began to retain tombstones for the archive. The backup omits all records that
-	// were at or below the tombstone GC horizons then.
+	// Choose the time after which the backup contains all changes, including deletes. This time must not precede
+	// the retention pin (s.pin), because the store retains tombstones only from there on. The backup also omits all
+	// records at or below the tombstone GC horizons that were saved with the pin.
 	fill.Through = max(fill.Through, gap.Archived.From, min(s.pin.Through, gap.Archived.Through))
-	// Include all records with timestamps after the start of the log gap. A future restore may start from a base
-	// backup that is complete only up to some time inside the gap. If the older log has been pruned by then, this
-	// backup must supply the rest.
+	// Include all records with timestamps after the start of the gap. A future restore may use a base backup that
+	// is complete only up to a time T inside the gap. If the log before the gap has been pruned by then, this
+	// incremental backup must supply the records after T.
 	fill.Stamp = min(fill.Stamp, vclock.NewStamp(archive.TimeFromMillis(fill.Through)))
 	return fill
 }
@@ -212,8 +214,8 @@ func (a *Archiver) hasUnfilledLogGap() bool {
 func (s *auditSnapshot) maxWaitForPeerLogUploads(reports []memberProgressReport) (limit time.Duration) {
 	placement := archive.LastOwnershipChangeEpoch(s.Epoch)
 	for i, r := range reports {
-		// Check whether the member has uploaded its log since the owners changed. It has if it knew the current
-		// owners (r.Placement) when it last audited the bucket, because a member uploads its log before each audit.
+		// Check whether the member has uploaded its log since the owners changed. A member uploads its log before
+		// each audit of the bucket, so it has done so if its last audit saw the current owners (r.Placement).
 		isDone := !r.FillsGap && r.Placement >= placement
 		switch n := &s.Nodes[i]; {
 		case isDone || n.Local() || !n.Up() || !s.HoldsData(i):
@@ -226,9 +228,9 @@ func (s *auditSnapshot) maxWaitForPeerLogUploads(reports []memberProgressReport)
 	return limit
 }
 
-// ShouldDelayPartitionMove reports whether the epoch next, which starts or completes a partition move, should wait
-// because an owner is still filling a gap in its archived log. A node can fill a gap only for the partitions that it
-// has owned throughout, so a move during the gap could make the archive need full base backups instead.
+// ShouldDelayPartitionMove reports whether to postpone the start or completion of a partition move, because an
+// owner is still filling a gap in its archived log. A node can fill a gap only for the partitions that it has owned
+// throughout. If they moved now, full base backups might be needed instead.
 //
 // Only one goroutine may call ShouldDelayPartitionMove.
 func (a *Archiver) ShouldDelayPartitionMove(v *cluster.View, next *topology.Epoch) bool {
@@ -239,8 +241,8 @@ func (a *Archiver) ShouldDelayPartitionMove(v *cluster.View, next *topology.Epoc
 		a.moveDelayBegan = time.Time{}
 		return false
 	}
-	// Under a lasting overload there is always a gap. So after a delay has run out, moves proceed freely for as long
-	// again.
+	// Under a lasting overload, the archived log always has a gap. So delay moves for at most maxMoveDelay, and
+	// then let them proceed for an equally long period.
 	if a.moveDelayBegan.IsZero() || run.Since(a.moveDelayBegan) > 2*maxMoveDelay {
 		a.moveDelayBegan = run.Now()
 		a.life.Logger.Info("kvstore: rebalancing waits for the archive to catch up", "limit", maxMoveDelay)
@@ -257,8 +259,9 @@ func (a *Archiver) isAnyOwnerFillingLogGap(v *cluster.View) bool {
 	return false
 }
 
-// canPartitionMoveWait reports whether next starts or completes a partition move that is not urgent. A move is urgent
-// if it adds replicas, if an owner is down or lost, or if a member is shutting down. A cancellation never waits.
+// canPartitionMoveWait reports whether the next epoch may be postponed while the archive catches up. That is
+// allowed if the epoch starts or completes a partition move that is not urgent. A move is urgent if it adds
+// replicas, if an owner is down or lost, or if a member is shutting down. Cancelling a move is never postponed.
 func canPartitionMoveWait(v *cluster.View, next *topology.Epoch) bool {
 	starts := v.Move == nil && next.Move != nil
 	ends := v.Move != nil && next.Move == nil

@@ -29,7 +29,7 @@ type source struct {
 	dir   string
 	lock  io.Closer
 	store *store.OfflineStore
-	// borrowed is set if the caller closes the store.
+	// borrowed is set if the store belongs to the caller, who is responsible for closing it.
 	borrowed bool
 	contents *store.DirSummary
 	// horizonValid holds the partitions for which this backup has every write up to its tombstone GC horizon. In
@@ -58,8 +58,9 @@ func (src *source) open(life *run.Lifecycle, fsys vfs.FS, coldDir, workDir strin
 	if src.dir == "" || errors.Is(err, fs.ErrNotExist) {
 		return store.ErrNoMember
 	}
-	// Lock the source to make sure that no node is using it. A directory in use has a manifest and a lock file.
-	// Skip any other directory, because Lock would create the lock file, and a source must not be modified.
+	// Lock the source to make sure that no node is using it. A directory that lacks a manifest or a lock file is
+	// not in use, and is read without locking. Locking could create the lock file, and a source must not be
+	// modified.
 	if slices.Contains(names, "manifest") && slices.Contains(names, "lock") {
 		if src.lock, err = fsys.Lock(path.Join(data, "lock")); err == nil {
 			names, err = fsys.List(data)

@@ -25,8 +25,8 @@ const (
 	numJobs
 )
 
-// isHousekeeping reports whether the job has low priority. High priority goes to the jobs that supply data that a
-// replica or the archive lacks.
+// isHousekeeping reports whether the job has low priority. A job has high priority if it copies missing data to a
+// replica or to the archive.
 func (job JobKind) isHousekeeping() bool { return job == Routine || job == Verify || job == Round }
 
 // jobPolicies keeps a busy node from starving background jobs. A job whose work has waited past its deadline may
@@ -39,9 +39,11 @@ var jobPolicies = [numJobs]struct {
 	overdueShare float64
 }{
 	Routine: {0, 0},
-	Move:    {150 * time.Second, 0.25}, // guaranteedShare doubles this while application calls are fast.
-	Verify:  {5 * time.Second, 0.5},
-	Heal:    {0, 0.5}, // Recovery is overdue from the start, because a replica is missing.
+	// guaranteedShare raises a move's share to as much as 0.5 while application calls are fast.
+	Move:   {150 * time.Second, 0.25},
+	Verify: {5 * time.Second, 0.5},
+	// Recovery has a deadline of 0, so it gets its full share at once. It is urgent because a replica is missing.
+	Heal:    {0, 0.5},
 	CatchUp: {30 * time.Second, 1},
 	// Tombstone GC rounds are due every 30 s, and count as overdue 10 s later.
 	Round: {40 * time.Second, 1},
@@ -58,15 +60,19 @@ const (
 	minOutrankedShare = minShare / 4
 	// idleCoreReserve is the fraction of CPU cores that is kept idle for bursts of application calls.
 	idleCoreReserve = 1.0 / 16
-	// Housekeeping leaves at least minHousekeepingReserve cores idle, or a quarter of all cores if that is less. On a
-	// machine with few cores, calls queue for a core long before all cores are busy.
+	// minHousekeepingReserve is the minimum number of cores that low-priority jobs leave idle. With fewer than two
+	// cores, they leave a quarter of the CPU instead. On a machine with few cores, calls queue for a core long
+	// before all cores are busy.
 	minHousekeepingReserve = 0.5
-	// idleFactor converts idle CPU into running time for a background job: the job's share of time is idleFactor
-	// times the number of idle cores. The job's own work reduces that number, so it settles at using twice as much
-	// CPU as it leaves idle, or two thirds of the spare CPU.
+	// idleFactor converts idle CPU into the fraction of time for which a background job may run:
+	//
+	//	share = idleFactor * idle cores
+	//
+	// The job's own work reduces the idle CPU. With a factor of 2, the job ends up using two thirds of the spare
+	// CPU.
 	idleFactor = 2
-	// A job that restores a replica's missing data gets a share of time of repairIdleFactor times the number of
-	// idle cores. Unlike other jobs, it leaves no cores in reserve for application calls.
+	// repairIdleFactor replaces idleFactor for the jobs that restore a replica's missing data, and gives them more
+	// of the idle CPU. These jobs also leave no cores in reserve for application calls.
 	repairIdleFactor = 3
 	// maxWriteDelay is the WAL latency at which the disk counts as saturated. From there on, even overdue
 	// background jobs may use only spare disk bandwidth. Otherwise application writes would time out and create
@@ -80,17 +86,15 @@ const (
 	// outrankedShare is the largest fraction of time for which a low-priority job may run while a high-priority job
 	// is active.
 	outrankedShare = 1.0 / 8
-	// A low-priority job's guaranteed share of time is capped while a high-priority job is active. The cap ends when
-	// the low-priority job's backlog is maxOutrankedAge old. Otherwise a very long rebuild of a replica would
-	// starve that job.
+	// maxOutrankedAge is how long a low-priority job yields to high-priority jobs. Once its backlog is this old, it
+	// gets its guaranteed share of time again. Otherwise a very long rebuild of a replica would starve it.
 	maxOutrankedAge = 10 * time.Minute
 	// idleLogRate is how many bytes per second a CatchUp job may write to the WAL on a node with an idle core. The
 	// rate falls to zero as the application's write latency approaches twice targetDelay.
 	idleLogRate = 16 << 20
 	// An overdue job may write catchUpFactor times as fast as the application, so that its backlog shrinks.
 	catchUpFactor = 2
-	// minMessageFraction is the smallest fraction of their full size to which a job's messages shrink when CPU is
-	// scarce.
+	// A job sends smaller messages when CPU is scarce, but never less than minMessageFraction of the full size.
 	minMessageFraction = 1.0 / 8
 )
 
@@ -110,7 +114,8 @@ type NodeLoad struct {
 	// HasPriorityWork is set while a high-priority background job, such as a partition move or a recovery, is
 	// running.
 	HasPriorityWork bool
-	// Cooldown falls from 1 to 0 after a partition move or a recovery has ended. See BacklogAges.Cooldown.
+	// Cooldown makes low-priority jobs speed up gradually after a partition move or a recovery. It falls from 1
+	// (held back the most) to 0 (no effect). See BacklogAges.Cooldown.
 	Cooldown float64
 	// CallerWriteRate is the application's write rate in bytes per second.
 	CallerWriteRate int64
@@ -156,7 +161,8 @@ func RateLimitFor(l NodeLoad, job JobKind, backlogAge time.Duration) RateLimit {
 	return RateLimit{Share: share, LogRate: max(l.SpareLogRate, int64(logRate))}
 }
 
-// shareFromSpareCapacity returns the fraction of time for which a job may run on capacity that nothing of higher priority needs.
+// shareFromSpareCapacity returns the fraction of time for which a job may run if it uses only spare capacity. The
+// application and jobs of higher priority are served first.
 func (l NodeLoad) shareFromSpareCapacity(job JobKind) (fractionOfTime float64) {
 	reserve := idleCoreReserve * l.Cores
 	delay := l.callerDelay()
@@ -180,7 +186,8 @@ func (l NodeLoad) guaranteedShare(job JobKind, backlogAge time.Duration) (fracti
 		share *= float64(backlogAge) / float64(policy.deadline)
 	}
 	if job == Move {
-		// A move may slow down for waiting calls, because the old owners serve the data until it ends.
+		// Give a move up to twice its share while application calls are fast, and less as their latency rises.
+		// Slowing a move is safe, because the old owners serve the data until it ends.
 		return share * (1 + latencyHeadroom(l.callerDelay(), targetDelay))
 	}
 	if job.isHousekeeping() && l.HasPriorityWork && backlogAge < maxOutrankedAge {

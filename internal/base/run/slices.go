@@ -6,8 +6,8 @@ import "sync"
 // would otherwise become garbage. The zero value is ready to use.
 type SlicePool[T any] struct{ free sync.Pool }
 
-// maxExtraCapacity is how far a reused slice's capacity may exceed twice the requested length. Get drops larger
-// slices, so that small calls do not keep a large call's memory alive.
+// Get(n) reuses a slice only if its capacity is at most 2*n + maxExtraCapacity. It drops larger slices, so that
+// small calls do not keep a large call's memory alive.
 const maxExtraCapacity = 256
 
 // Get returns a zeroed slice of length n. Returning it with Put is optional.

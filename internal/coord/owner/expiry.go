@@ -35,8 +35,8 @@ func (o *Owner) serveConfirmExpiry(r cluster.Request) {
 	o.replyWithRetry(r, nil, p.Append(nil))
 }
 
-// ConfirmExpiry checks whether each record in q has expired permanently. See OpConfirmExpiry for the possible
-// answers. It writes nothing, but may read the disk.
+// ConfirmExpiry checks that each record in q has expired, and that no Paxos write can still extend its TTL. See
+// OpConfirmExpiry for the possible answers. It writes nothing, but may read the disk.
 func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
 	answers := make([]replica.ManyAnswer, len(q.Records))
 	for i := range q.Records {
@@ -46,8 +46,9 @@ func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replic
 }
 
 func (o *Owner) confirmRecordHasExpired(expired *replica.KeyRecord, epoch uint64, deadline time.Time) replica.Status {
-	// Raise the expiry watermark, the time up to which values count as expired whatever the local clock says. Do so
-	// before the checks below, so that any later Paxos proposer or new owner learns that the value has expired.
+	// Raise the expiry watermark, the time up to which values count as expired whatever the local clock says. This
+	// must come first: a Paxos proposer or new owner that arrives after the checks below then receives the raised
+	// watermark, and sees the value as expired.
 	raised := o.cluster.RaiseExpiryWatermark(expired.Deadline)
 	if !raised {
 		return replica.ClockSkew
@@ -81,11 +82,11 @@ func (o *Owner) confirmRecordHasExpired(expired *replica.KeyRecord, epoch uint64
 }
 
 // raiseExpiryWatermarkIfExpired makes r's expiry permanent if all its values have expired, and reports whether it
-// succeeded. It raises the expiry watermark, the time up to which values count as expired whatever a node's clock
-// says.
+// succeeded. It does so by raising the expiry watermark. Values that expire at or before the watermark count as
+// expired whatever a node's clock says.
 //
-// The caller sends the watermark to a Paxos proposer, which then sees r as expired and cannot extend its TTL. Reads
-// can therefore report the expiry without waiting for that proposer.
+// It is called before this owner replies to a Paxos proposer. The reply carries the watermark, so the proposer
+// cannot extend r's TTL. Reads can therefore report the expiry without waiting for the proposer to finish.
 func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) (isExpiryPermanent bool) {
 	deadline := siblings.ExpiryMillisOfRecord(r)
 	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedNowForExpiry().UnixMilli() {

@@ -39,8 +39,8 @@ func (o *Owner) scanPageForWatchInto(arena *Arena, q *replica.ScanRequest, deadl
 		c.Record = r.Record
 		c.ReadUncertainty = o.store.Ballots.AssessReadUncertainty(sweepCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
 		c.MayHaveExpired = o.store.Watermark.MayBeRevivedByRestart(&c.Record)
-		// Also distrust the record if the acceptor discarded Paxos promises during the scan. One of them may have
-		// been the only sign of a concurrent write to this key.
+		// If this owner discarded Paxos promises during the scan, it may have forgotten a write in progress on this
+		// key. The record then counts as contested too.
 		return c.MayBeChangedByPaxos() || c.PromiseDropped
 	}
 	return WatchScanReply{p, err == nil && !slices.ContainsFunc(p.Records, mayBeContested)}, err

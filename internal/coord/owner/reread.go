@@ -111,8 +111,8 @@ func (o *Owner) mergeWithReadReply(rec replica.Record, a cluster.Answer) (replic
 	return replica.Join(rec, p.Record)
 }
 
-// containsWritesUpTo reports whether ownersRecord contains or supersedes every sibling of rec that was written at
-// or before closedTimestamp.
+// containsWritesUpTo reports whether ownersRecord contains or supersedes all of rec's siblings. Siblings newer than
+// closedTimestamp are ignored.
 func containsWritesUpTo(ownersRecord, rec replica.Record, closedTimestamp uint64) bool {
 	have, err1 := ownersRecord.Set()
 	set, err2 := rec.Set()

@@ -102,7 +102,7 @@ func (s *Session) MarkVersionSeen(key string, v vclock.Version) {
 // MarkRecordSeen records that the session in ctx, if any, has seen the record r of key.
 func MarkRecordSeen(ctx context.Context, key string, r replica.Record) {
 	if s := FromContext(ctx); s != nil && r.Found() {
-		set, _ := r.Set() // The caller has already decoded r.
+		set, _ := r.Set() // This cannot fail, because the caller has already decoded r once.
 		s.MarkVersionSeen(key, vclock.Version{Past: set.History})
 	}
 }

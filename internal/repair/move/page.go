@@ -26,10 +26,11 @@ type partitionCursor struct {
 	// the owner furthest along in tombstone GC, because one that is behind may still hold deleted values. Zero
 	// means the default order.
 	firstSourceUID uint64
-	// horizon is the partition's tombstone GC state, which this node inherits from the old owners:
+	// horizon is the partition's tombstone GC state, which this node inherits from the old owners. It has two
+	// fields:
 	//   - Promised is the highest timestamp up to which any old owner rejects new writes.
-	//   - Recorded is the GC horizon of the owner that was the main source of the data. If pages had different main
-	//     sources, it is the lowest of their horizons.
+	//   - Recorded is the timestamp up to which tombstones may be purged. It comes from the owner that sent the
+	//     bulk of each page, and is the minimum over all pages.
 	horizon replica.Horizon
 }
 
@@ -159,8 +160,9 @@ func (x *partitionStreamer) fetchPage(r pageRequest) (*streamedPage, error) {
 			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, errs.Down)
 		}
 	}
-	// When lost data is recovered, surviving local records must be compared with the incoming ones to find deleted
-	// keys. Do not request raw SSTable blocks in that case, because they are stored without being decoded.
+	// After a data loss, this node may still hold values that the other owners have deleted and purged. It finds
+	// them by comparing its records with the incoming ones. So if it has any records in this range, it must not
+	// request raw SSTable blocks, which are stored without being decoded.
 	recovers := x.rebuild != nil || (x.damaged.Has(p) && defences.PullForgets)
 	checksPurged := recovers && x.hasLocalRecords(r.lo, r.hi)
 	q.Blocks = !checksPurged && (x.rebuild != nil || !x.view.Owned.Has(p))
@@ -243,7 +245,8 @@ type sourceReply struct {
 	err   error
 }
 
-// fetchFromSource sends q to a.source, and stores the reply in a.
+// fetchFromSource requests a page from one node, a.source, which may be this node. It stores the decoded reply or
+// the error in a.
 func (x *partitionStreamer) fetchFromSource(a *sourceReply, q replica.Pull, pg *streamedPage, into *replyBuffer) {
 	p := pg.partition
 	var got cluster.Answer
