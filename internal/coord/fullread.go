@@ -19,7 +19,7 @@ import (
 // reserved for deletes (rule: refused-write-back).
 
 // A refusedReadRepair is the state of a read that could not copy a key's latest record to the stale owners, usually
-// because their disks are full. The read may not return a record that has not reached a quorum. It therefore
+// because their disks are full. The read must not return a record that has not reached a quorum. It therefore
 // retries with only the other owners, which may agree on an older record.
 type refusedReadRepair struct {
 	// holders lists the owners that have the record which read repair failed to copy. The read's next attempt skips
@@ -91,8 +91,8 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *QuorumFailure, out *readResul
 	if !allowed {
 		return stepFail, refusal
 	}
-	// Make the Paxos read ask all live owners, unless the consistency level is Quorum or Strong. A level such
-	// as All must find even a record that only one owner holds.
+	// A Paxos read normally asks only a majority. Make it ask all live owners, unless the consistency level is
+	// Quorum or Strong. A level such as All must find even a record that only one owner holds.
 	out.repairRefused = f.Level != Quorum && f.Level != Strong
 	return stepBallot, nil
 }

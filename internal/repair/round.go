@@ -336,7 +336,7 @@ func (r *Repair) RequestGCRoundStep(uid uint64, m replica.RoundStep) (replica.Ro
 	}
 	a := r.sendGCRoundStep(uid, &m)
 	// Decode the reply even after an error, because a rejection may list the partitions in which the member has
-	// lost data.
+	// lost data, or for which it has no disk space.
 	reply, err := replica.DecodeRoundReply(a.Body)
 	return reply, cmp.Or(a.Err, err)
 }

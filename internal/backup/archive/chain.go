@@ -104,7 +104,7 @@ func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 		through := c.history.logCompleteUntil(ch, assumed)
 		if ch.timeNodeEnteredEpoch(t.next) < never {
 			// This chain continues past the next change of owners, so it includes the node's last write before that
-			// change. A later gap in the log cannot affect the writes up to that point.
+			// change. The writes up to that point stay restorable forever, even if the log has gaps later.
 			through = never
 		}
 		held = union(held, spanBetween(from.held, through))

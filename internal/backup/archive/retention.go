@@ -17,7 +17,8 @@ import (
 //	log deleted | log kept
 
 // findObsoleteUploads returns the uploads that can be deleted, in deletion order. Times at or after keepFrom stay
-// restorable. It also returns the base backups and partition placements that are kept.
+// restorable. It also returns the base backups and partition placements that are kept, and that make the deleted
+// uploads unnecessary.
 //
 // Extra base backups are kept to make restores fast. The spacing argument is the interval between them, in
 // milliseconds.

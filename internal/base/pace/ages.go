@@ -53,8 +53,8 @@ func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, minBacklogAge
 // SchedulePause records and returns how long the job must pause after working for the given time.
 //
 // The pause is proportional to the time worked, and so can be very long on a slow disk. A job that has passed its
-// deadline may run for a fixed share of the time (overdueShare), so the pause normally ends at that deadline.
-// However, it is never shortened so much that the job would exceed that share.
+// deadline may run for a fixed share of the time (overdueShare), so the pause normally ends no later than that
+// deadline. However, it is never shortened so much that the job would exceed that share.
 func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) (pauseLength time.Duration) {
 	pause := g.PauseAfter(worked)
 	outranked := job.isHousekeeping() && (l.HasPriorityWork(now) || l.Cooldown(now) > 0)

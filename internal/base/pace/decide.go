@@ -86,8 +86,8 @@ const (
 	// outrankedShare is the largest fraction of time for which a low-priority job may run while a high-priority job
 	// is active.
 	outrankedShare = 1.0 / 8
-	// maxOutrankedAge is how long a low-priority job yields to high-priority jobs. Once its backlog is this old, it
-	// gets its guaranteed share of time again. Otherwise a very long rebuild of a replica would starve it.
+	// High-priority jobs reduce a low-priority job's guaranteed share of time, but only until that job's backlog is
+	// maxOutrankedAge old. Otherwise a very long rebuild of a replica would starve the job.
 	maxOutrankedAge = 10 * time.Minute
 	// idleLogRate is how many bytes per second a CatchUp job may write to the WAL on a node with an idle core. The
 	// rate falls to zero as the application's write latency approaches twice targetDelay.
