@@ -230,7 +230,7 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	cold := o.ColdDir
 	if o.FS == nil || o.FS == vfs.OS {
 		dir = filename.ToPortable(dir)
-		from = filename.ToPortableAll(from)
+		from = filename.ToPortableNames(from)
 		cold = filename.ToPortable(cold)
 	}
 	opts := (&Options{NodeID: o.NodeID, Cluster: o.Cluster, Logger: o.Logger, FS: o.FS}).withDefaults(dir)

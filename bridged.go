@@ -19,18 +19,18 @@ import (
 // unexported parts.
 
 func init() {
-	bridge.UnwrapDB = unwrapDB
-	bridge.UnwrapOptions = func(options any) bridge.Options { return bridgedOptions{options.(*Options)} }
+	bridge.UnwrapDB = dbInternalsOf
+	bridge.UnwrapOptions = func(options any) bridge.Options { return optionsInternals{options.(*Options)} }
 	bridge.StatusAdvice = func(status any) string { return status.(*Status).adviceWithoutFieldWarnings() }
 	bridge.RecordToItem = copyRecordToItem
-	bridge.MutatorField = mutatorFieldOfCRDT
+	bridge.MutatorField = pointerToMutatorField
 	bridge.StatesOnlyOption = crdtStatesOnly
-	cluster.ViewOf = func(db any) *cluster.View { return bridgedDB{db.(*DB)}.View() }
+	cluster.ViewOf = func(db any) *cluster.View { return dbInternals{db.(*DB)}.View() }
 }
 
-// unwrapDB returns the internals of a *DB or of a type that embeds one, and nil for any other store.
-func unwrapDB(store any) bridge.DB {
-	if db, ok := store.(interface{ bridged() bridgedDB }); ok {
+// dbInternalsOf returns the internals of a *DB or of a type that embeds one, and nil for any other store.
+func dbInternalsOf(store any) bridge.DB {
+	if db, ok := store.(interface{ bridged() dbInternals }); ok {
 		return db.bridged()
 	}
 	return nil
@@ -43,8 +43,8 @@ func copyRecordToItem(r *replica.KeyRecord, at time.Time) (item any, err error) 
 	return LastWriterWins.itemFromRecord(string(r.Key), rec, func() time.Time { return at })
 }
 
-// mutatorFieldOfCRDT returns a pointer to the Mutator inside a *Counter, *Set or *Map.
-func mutatorFieldOfCRDT(counterSetOrMap any) (mutator any) {
+// pointerToMutatorField returns a pointer to the Mutator inside a *Counter, *Set or *Map.
+func pointerToMutatorField(counterSetOrMap any) (mutator any) {
 	switch v := counterSetOrMap.(type) {
 	case *Counter:
 		return &v.at.mutator
@@ -56,41 +56,41 @@ func mutatorFieldOfCRDT(counterSetOrMap any) (mutator any) {
 	return nil
 }
 
-type bridgedOptions struct{ o *Options }
+type optionsInternals struct{ o *Options }
 
-var _ bridge.Options = bridgedOptions{}
+var _ bridge.Options = optionsInternals{}
 
-func (b bridgedOptions) GiveDoubts(loaderWarnings *settings.Warnings) {
+func (b optionsInternals) GiveDoubts(loaderWarnings *settings.Warnings) {
 	b.o.loaderWarnings = loaderWarnings
 }
 
-func (b bridgedOptions) UpToFormat(maxClusterFormat int) { b.o.maxClusterFormat = maxClusterFormat }
+func (b optionsInternals) UpToFormat(maxClusterFormat int) { b.o.maxClusterFormat = maxClusterFormat }
 
-// bridgedDB exposes a DB's internals to the project's other packages. It implements bridge.DB and bridge.Node.
-type bridgedDB struct{ db *DB }
+// dbInternals exposes a DB's internals to the project's other packages. It implements bridge.DB and bridge.Node.
+type dbInternals struct{ db *DB }
 
-var _ bridge.Node[Item, Consistency] = bridgedDB{}
+var _ bridge.Node[Item, Consistency] = dbInternals{}
 
-func (db *DB) bridged() bridgedDB { return bridgedDB{db} }
+func (db *DB) bridged() dbInternals { return dbInternals{db} }
 
-func (b bridgedDB) Member() bridge.Member { return b.db }
+func (b dbInternals) Member() bridge.Member { return b.db }
 
-func (b bridgedDB) Judge() *access.Authorizer { return b.db.access }
+func (b dbInternals) Judge() *access.Authorizer { return b.db.access }
 
-func (b bridgedDB) View() *cluster.View { return b.db.cluster.View() }
+func (b dbInternals) View() *cluster.View { return b.db.cluster.View() }
 
-func (b bridgedDB) MaxValueBytes() int { return b.db.opts.MaxValueBytes }
+func (b dbInternals) MaxValueBytes() int { return b.db.opts.MaxValueBytes }
 
-func (b bridgedDB) Hold() { b.db.cluster.BeginSendBatch() }
+func (b dbInternals) Hold() { b.db.cluster.BeginSendBatch() }
 
-func (b bridgedDB) Release() { b.db.cluster.EndSendBatch() }
+func (b dbInternals) Release() { b.db.cluster.EndSendBatch() }
 
-func (b bridgedDB) Step(ctx context.Context, key string, step *coord.Step, fn func(Item) ([]byte, error), level Consistency) error {
-	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, fn)
+func (b dbInternals) Step(ctx context.Context, key string, step *coord.Step, updateValue func(Item) ([]byte, error), level Consistency) error {
+	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, updateValue)
 	return err
 }
 
-func (b bridgedDB) ReadBase(ctx context.Context, key string, level Consistency) (Item, error) {
+func (b dbInternals) ReadBase(ctx context.Context, key string, level Consistency) (Item, error) {
 	db := b.db
 	if err := db.checkKey(key); err != nil {
 		return Item{Key: key}, err
@@ -106,6 +106,6 @@ func (b bridgedDB) ReadBase(ctx context.Context, key string, level Consistency) 
 	return db.itemFromRecord(key, base)
 }
 
-func (b bridgedDB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
+func (b dbInternals) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
 	return b.db.mutateAndGet(ctx, &coord.Write{Key: key, Mutation: &m, StrictType: true}, level)
 }

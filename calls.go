@@ -58,8 +58,8 @@ func AtLeast(n int) Consistency {
 // String returns the level's name.
 func (c Consistency) String() string { return coord.Level(c).String() }
 
-// levelFromOptions returns the last consistency level in opts other than Default, or fallback if there is none.
-func levelFromOptions[Option any](opts []Option, fallback Consistency) Consistency {
+// consistencyFromOptions returns the last consistency level in opts other than Default, or fallback if there is none.
+func consistencyFromOptions[Option any](opts []Option, fallback Consistency) Consistency {
 	for _, o := range opts {
 		if c, ok := any(o).(Consistency); ok && c != Default {
 			fallback = c
@@ -188,7 +188,7 @@ func Replaces(v Version) WriteOption { return replacesOption{v} }
 
 // applyOptions sets the options of a put or a delete in w.
 func applyOptions[Option any](w *coord.Write, opts []Option) error {
-	w.Level = coord.Level(levelFromOptions(opts, Consistency(w.Level)))
+	w.Level = coord.Level(consistencyFromOptions(opts, Consistency(w.Level)))
 	for _, o := range opts {
 		switch o := any(o).(type) {
 		case ttlOption:
@@ -311,25 +311,25 @@ func buildMutation[Option any](p crdtLocation, m crdt.Mutation, opts []Option) (
 		return m, Default, errs.Invalidf("TTL is %v; use at least 1ms", m.TTL)
 	}
 	m.IfNone = m.IfNone || (keep && m.TTL != 0)
-	return m, levelFromOptions(opts, Default), nil
+	return m, consistencyFromOptions(opts, Default), nil
 }
 
 // ParseConsistency parses a level's name, as returned by String, or a number of owners. It ignores case, and
 // spaces, hyphens and underscores between words. It returns ErrInvalid for any other input.
 func ParseConsistency(s string) (Consistency, error) {
 	for level := range Strong + 1 {
-		if matchesLevelName(s, level.String()) {
+		if matchesConsistencyName(s, level.String()) {
 			return level, nil
 		}
 	}
 	if n, err := strconv.Atoi(s); err == nil && n > 0 {
 		return AtLeast(n), nil
 	}
-	return Default, unknownLevelError{}
+	return Default, unknownConsistencyError{}
 }
 
-// matchesLevelName reports whether s equals name, ignoring case and word separators.
-func matchesLevelName(s, name string) bool {
+// matchesConsistencyName reports whether s equals name, ignoring case and word separators.
+func matchesConsistencyName(s, name string) bool {
 	first, second, _ := strings.Cut(name, " ")
 	if len(s) < len(first) || !strings.EqualFold(s[:len(first)], first) {
 		return false
@@ -337,24 +337,24 @@ func matchesLevelName(s, name string) bool {
 	return strings.EqualFold(strings.TrimLeft(s[len(first):], " -_"), second)
 }
 
-// levelNames returns the names of the consistency levels from One to Strong, with spaces replaced by separator.
-func levelNames(separator string) (names []string) {
+// consistencyNames returns the names of the consistency levels from One to Strong, with spaces replaced by separator.
+func consistencyNames(separator string) (names []string) {
 	for level := One; level <= Strong; level++ {
 		names = append(names, strings.ReplaceAll(level.String(), " ", separator))
 	}
 	return names
 }
 
-// An unknownLevelError is returned by ParseConsistency. Its message just lists the valid levels. The caller is
+// An unknownConsistencyError is returned by ParseConsistency. Its message just lists the valid levels. The caller is
 // expected to say which flag or parameter was wrong.
-type unknownLevelError struct{}
+type unknownConsistencyError struct{}
 
-func (unknownLevelError) Unwrap() error { return ErrInvalid }
+func (unknownConsistencyError) Unwrap() error { return ErrInvalid }
 
-func (unknownLevelError) Error() string {
+func (unknownConsistencyError) Error() string {
 	separator := "_"
 	if wording.Own() == wording.Kvctl {
 		separator = "-"
 	}
-	return "use " + strings.Join(levelNames(separator), ", ") + " or a number of replicas"
+	return "use " + strings.Join(consistencyNames(separator), ", ") + " or a number of replicas"
 }

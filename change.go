@@ -47,12 +47,12 @@ type Change struct {
 	KeepReplicas bool
 }
 
-func (c *Change) checkNames() error {
+func (c *Change) checkNodeAndLocationNames() error {
 	names := slices.Collect(maps.Values(c.Zones))
 	for _, n := range c.Add {
 		names = append(names, n.ID, n.Zone, n.DataCenter)
 	}
-	if i := slices.IndexFunc(names, func(s string) bool { return !isValidName(s) }); i >= 0 {
+	if i := slices.IndexFunc(names, func(s string) bool { return !isPrintableAndTrimmed(s) }); i >= 0 {
 		return errs.Invalidf("the change has the name %.64q; use printable characters, without blanks at either end", names[i])
 	}
 	return nil
@@ -78,7 +78,7 @@ func (db *DB) Change(ctx context.Context, c Change) iter.Seq2[Progress, error] {
 		for done := false; !done; {
 			var p move.Progress
 			err := db.runUntilClose(ctx, func(ctx context.Context) (err error) {
-				if err = c.checkNames(); err == nil {
+				if err = c.checkNodeAndLocationNames(); err == nil {
 					p, done, err = change.Step(ctx)
 				}
 				return err
@@ -106,7 +106,7 @@ func toPublicProgress(p move.Progress) Progress {
 // its previous owners, and no writes are lost. Nodes that were joining are removed, and need Options.Rejoin or an
 // empty directory to join again.
 func (db *DB) AbortChange(ctx context.Context) error {
-	return db.runUntilClose(ctx, db.move.AbortChanges)
+	return db.runUntilClose(ctx, db.move.AbortMembershipChanges)
 }
 
 // Leave hands this node's data over to the other members and removes the node from the cluster permanently. The
@@ -227,7 +227,7 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 		return Plan{}, err
 	}
 	defer db.life.Calls.Leave()
-	if err := cmp.Or(run.ContextErr(ctx), change.checkNames()); err != nil {
+	if err := cmp.Or(run.TranslateContextErr(ctx), change.checkNodeAndLocationNames()); err != nil {
 		return Plan{}, err
 	}
 	v := db.cluster.View()
@@ -258,7 +258,7 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 		p.Bytes = p.Bytes + bytes
 		p.Duration = max(p.Duration, db.move.EstimateStreamingTime(bytes))
 	}
-	if err := run.ContextErr(ctx); err != nil {
+	if err := run.TranslateContextErr(ctx); err != nil {
 		return Plan{}, err
 	}
 	return p, nil
@@ -391,7 +391,7 @@ func (p Progress) String() string {
 // the loop exits. Close interrupts it with ErrClosed.
 func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progress, error] {
 	return func(yield func(Progress, error) bool) {
-		v, err := db.cluster.ServingView()
+		v, err := db.cluster.ViewIfReady()
 		if closed := db.runUntilClose(ctx, func(context.Context) error { return nil }); closed != nil || err != nil {
 			yield(Progress{}, cmp.Or(closed, err))
 			return

@@ -38,7 +38,7 @@ func (s clientHandler) Peek(key string, level coord.Level) (wire.Item, bool) {
 	defer db.life.Calls.Leave()
 	level = cmp.Or(level, coord.Level(db.opts.Read))
 	var watch stopwatch
-	watch.prepareForGet(db, Consistency(level))
+	watch.initForGetCall(db, Consistency(level))
 	got, ok := db.coord.TryGetWithoutBlocking(key, level)
 	if !ok {
 		return wire.Item{}, false
@@ -215,7 +215,7 @@ func (s clientHandler) nextAuthorizedPage(
 }
 
 // setScanResult stores a scanned record, including its key, in dst if it has a value.
-func (s clientHandler) setScanResult(dst *wire.Result, r *coord.ScannedRecord, detail owner.ValueTruncation) (found bool, err error) {
+func (s clientHandler) setScanResult(dst *wire.Result, r *coord.ScannedRecord, detail owner.ValueTruncationMode) (found bool, err error) {
 	if isPlainValueWithoutTTL(&r.Record) && detail == owner.Values {
 		fillWireItemFromPlainValue(&dst.Item, &r.Record)
 		dst.Item.Key = r.Key

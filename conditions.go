@@ -160,7 +160,7 @@ func (db *DB) pollHealthConditions(local, previous []condition.Condition) (found
 // currentHealthConditions computes the cluster's status, and returns the problems and ongoing changes that it shows.
 func (db *DB) currentHealthConditions(mode statusQueryMode) []condition.Condition {
 	r := db.collectStatus(db.life.Context(), mode)
-	all := slices.Concat(r.otherSettings, db.configurationProblems(), r.status.problemsShownInFields(), r.status.backlogConditions())
+	all := slices.Concat(r.otherSettings, db.configurationProblems(), r.status.problemsShownInFields(), r.status.overdueWorkWarnings())
 	if r.lostPartitions > 0 {
 		advice := fmt.Errorf("it fetches %d partitions from their other owners; keep those running", r.lostPartitions)
 		all = append(all,

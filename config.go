@@ -76,7 +76,7 @@ func (o *Options) validate() error {
 	}
 	for _, n := range []struct{ option, name string }{{"{Options.NodeID|--node-id}", o.NodeID}, {"{Options.Cluster|--cluster}", o.Cluster},
 		{"{Options.Zone|--zone}", o.Zone}, {"{Options.DataCenter|--data-center}", o.DataCenter}} {
-		if !isValidName(n.name) {
+		if !isPrintableAndTrimmed(n.name) {
 			return errs.Invalidf("%s is %q; use printable characters, without blanks at either end", wording.Of(n.option), n.name)
 		}
 	}
@@ -96,10 +96,10 @@ func (o *Options) validate() error {
 		return errs.Invalidf("{Options.Write|--write}: %v", trimErrInvalidPrefix(err))
 	}
 	config := o.clusterConfig(nil)
-	return cmp.Or(o.validateOwners(), o.Archive.validate(), o.RestoreFrom.validate(), config.Validate())
+	return cmp.Or(o.validateOwnerPolicy(), o.Archive.validate(), o.RestoreFrom.validate(), config.Validate())
 }
 
-func (o *Options) validateOwners() error {
+func (o *Options) validateOwnerPolicy() error {
 	switch _, volatile := o.FS.(privateMemFS); {
 	case o.ReplaceAfter < time.Millisecond || o.StopWithin < time.Millisecond:
 		return errs.Invalidf("{Options.ReplaceAfter|--replace-after} is %v and {StopWithin|--stop-within} %v; use durations such as 5m and 30s",
@@ -132,8 +132,8 @@ const (
 	maxMemoryBytes = min(1<<40, math.MaxInt/2) // less on 32-bit systems
 )
 
-// isValidName reports whether s is printable and has no surrounding white space. The empty string is valid.
-func isValidName(s string) bool {
+// isPrintableAndTrimmed reports whether s is printable and has no surrounding white space. The empty string is valid.
+func isPrintableAndTrimmed(s string) bool {
 	return utf8.ValidString(s) && strings.TrimSpace(s) == s && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
@@ -172,7 +172,7 @@ func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
 
 func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config {
 	return cluster.Config{
-		LocalLevels: o.usesLocalLevels(),
+		LocalLevels: o.usesLocalConsistency(),
 		Cluster:     o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap,
 		Expect: o.Expect, Rejoin: o.Rejoin,
 		Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight,
@@ -202,7 +202,7 @@ func (o *Options) coordConfig() coord.Config {
 	return coord.Config{Read: coord.Level(o.Read), Write: coord.Level(o.Write), MaxValueBytes: o.MaxValueBytes}
 }
 
-func (o *Options) moveConfig(dir string, userOptions *Options) move.Config {
+func (o *Options) rebalancingConfig(dir string, userOptions *Options) move.Config {
 	return move.Config{
 		Options:        move.Options{Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight, N: userOptions.N},
 		BytesPerSecond: o.MoveBytesPerSecond,
@@ -231,7 +231,7 @@ var sharedOptions = []struct {
 	{"ArchiveKeys", "{Archive.Keys|the archive's key}", (*Options).archiveKeyDigests},
 }
 
-func (o *Options) sharedSettings() inspect.Settings {
+func (o *Options) clusterWideSettings() inspect.Settings {
 	all := inspect.Settings{}
 	for _, s := range sharedOptions {
 		if values := s.values(o); values != nil {
@@ -294,7 +294,7 @@ func (o *Options) FromEnv() (dir string, err error) {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
 	}
 	o.envWarnings = slices.Concat(settings.UnknownVariableWarnings(), settings.IgnoredVariableWarnings(), settings.DuplicateSecretWarnings(),
-		o.overriddenVariableWarnings())
+		o.overriddenEnvVarWarnings())
 	err = errors.Join(o.fillBasicOptionsFromEnv(), o.fillSecretsFromEnv(), o.fillTLSFromEnv(), o.fillArchiveFromEnv())
 	switch {
 	case err != nil:
@@ -314,14 +314,14 @@ func (o *Options) FromEnv() (dir string, err error) {
 	return cmp.Or(settings.Getenv("DIR"), "data"), nil
 }
 
-// overriddenVariableWarnings returns a warning for each environment variable whose option the program has set to a
+// overriddenEnvVarWarnings returns a warning for each environment variable whose option the program has set to a
 // different value.
-func (o *Options) overriddenVariableWarnings() (all []string) {
+func (o *Options) overriddenEnvVarWarnings() (all []string) {
 	const sentence = "%s is ignored, since the program sets Options.%s to another value; leave one of them out"
 	if settings.ConflictsWithEnv(o.Seeds, "SEEDS", func(s string) ([]string, error) { return settings.SplitList(s), nil }) {
 		all = append(all, fmt.Sprintf(sentence, "KVSTORE_SEEDS", "Seeds"))
 	}
-	for _, r := range o.optionRows() {
+	for _, r := range o.optionDescriptors() {
 		if r.overriddenVariable != nil && r.overriddenVariable() != "" {
 			all = append(all, fmt.Sprintf(sentence, r.overriddenVariable(), r.name))
 		}
@@ -334,7 +334,7 @@ func (o *Options) fillBasicOptionsFromEnv() error {
 		o.Seeds = settings.SplitList(settings.Getenv("SEEDS"))
 	}
 	var failed []error
-	for _, r := range o.optionRows() {
+	for _, r := range o.optionDescriptors() {
 		if r.fromEnv != nil {
 			failed = append(failed, r.fromEnv())
 		}
@@ -402,9 +402,9 @@ func (o *Options) fillArchiveFromEnv() error {
 	return err
 }
 
-// ignoredVariableWarnings returns the warnings about environment variables that had no effect. It omits the warning about
+// ignoredEnvVarWarnings returns the warnings about environment variables that had no effect. It omits the warning about
 // a missing archive if the program set Archive after calling FromEnv.
-func (o *Options) ignoredVariableWarnings() []string {
+func (o *Options) ignoredEnvVarWarnings() []string {
 	if o.missingArchiveWarning == "" || o.Archive != nil {
 		return o.envWarnings
 	}

@@ -74,7 +74,7 @@ func TestFromEnvForARehearsal(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, &RestoreFrom{Bucket: given, Keys: [][]byte{[]byte("secret")}}, o.RestoreFrom)
 	require.Nil(t, o.Archive)
-	require.Empty(t, o.ignoredVariableWarnings())
+	require.Empty(t, o.ignoredEnvVarWarnings())
 }
 
 func TestFromEnvNamesWhatItIgnores(t *testing.T) {
@@ -105,7 +105,7 @@ func TestFromEnvNamesWhatIsOverridden(t *testing.T) {
 		"KVSTORE_TOKEN_FILE is ignored, since KVSTORE_TOKEN is set too; leave one of them out",
 		"KVSTORE_SEEDS is ignored, since the program sets Options.Seeds to another value; leave one of them out",
 		"KVSTORE_PERSISTENT is ignored, since the program sets Options.Persistent to another value; leave one of them out",
-	}, o.ignoredVariableWarnings())
+	}, o.ignoredEnvVarWarnings())
 }
 
 // Each variable of 'kvctl serve' has an effect on FromEnv, or is named as having none.
@@ -135,8 +135,8 @@ func TestFromEnvNamesWhatOnlyKvctlReads(t *testing.T) {
 	var o Options
 	_, err := o.FromEnv()
 	require.NoError(t, err)
-	require.Len(t, o.ignoredVariableWarnings(), 1)
-	require.Contains(t, o.ignoredVariableWarnings()[0], "KVSTORE_DRAIN is ignored, since only 'kvctl serve' reads it")
+	require.Len(t, o.ignoredEnvVarWarnings(), 1)
+	require.Contains(t, o.ignoredEnvVarWarnings()[0], "KVSTORE_DRAIN is ignored, since only 'kvctl serve' reads it")
 }
 
 func TestFromEnvMissesTheArchive(t *testing.T) {

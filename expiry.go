@@ -12,12 +12,12 @@ import (
 
 // This file handles values that expire while they are being read.
 
-// itemFromReadAtLevel converts a record that was read at the given consistency level to an Item.
+// itemFromReadResult converts a record that was read at the given consistency level to an Item.
 //
 // A Strong read may report an expired value as absent only after deleting it. Otherwise a node with a slower clock
 // could return the value later, which would break linearizability. So at that level, a value that expires between
 // the read and this call is still returned (rule: seal).
-func (db *DB) itemFromReadAtLevel(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
+func (db *DB) itemFromReadResult(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
 	mayExpire := rec.Causal || rec.Deadline != 0
 	if level != Strong || !mayExpire {
 		return db.opts.Conflicts.itemFromRecord(key, rec, clock)
@@ -102,7 +102,7 @@ func (db *DB) rereadKeys(ctx context.Context, r *expiryCheckBatch, indexes []int
 			r.failed[i] = db.toPublicError(r.failed[i])
 			continue
 		}
-		r.items[i], r.failed[i] = db.itemFromReadAtLevel(r.level, r.keys[i], r.records[i].Record, db.cluster.NowForExpiry)
+		r.items[i], r.failed[i] = db.itemFromReadResult(r.level, r.keys[i], r.records[i].Record, db.cluster.NowForExpiry)
 		if r.failed[i] == nil && db.needsExpiryCheck(r.level, &r.items[i], &r.records[i].Record) {
 			unresolved = append(unresolved, i)
 		}
@@ -129,11 +129,11 @@ func (db *DB) deleteExpiredOrReread(ctx context.Context, level Consistency, it I
 		if err != nil {
 			return Item{Key: key}, db.toPublicError(err)
 		}
-		it, err = db.itemFromReadAtLevel(readAt, key, got.Record, func() time.Time { return began })
+		it, err = db.itemFromReadResult(readAt, key, got.Record, func() time.Time { return began })
 		if err != nil {
 			return it, err
 		}
-		// Decoding cannot fail, because itemFromReadAtLevel has already decoded the record.
+		// Decoding cannot fail, because itemFromReadResult has already decoded the record.
 		set, _ := got.Set()
 		mustRead := it.found && attempt < maxRereads && siblings.SiblingExpiresBetween(set, began, db.cluster.NowForExpiry())
 		mustDelete := !it.found && db.coord.HasJustExpired(key, coord.Level(readAt), got.Record)

@@ -72,7 +72,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	}
 	defer db.life.Calls.Leave()
 	deadline, ended := db.life.CallDeadline(ctx)
-	v, err := db.cluster.ServingView()
+	v, err := db.cluster.ViewIfReady()
 	if err = cmp.Or(ended, err); err != nil {
 		return Explanation{}, err
 	}
@@ -141,7 +141,7 @@ func (db *DB) replicaState(node, key string, rec replica.Record, err error) Repl
 }
 
 // addHintsAndMarks adds the member holderID to s.Hints if it holds a hint for this replica, and to s.Marks if it has marked
-// the replica for repair. ownerUID identifies the replica's node, and kept lists the member's hints and marks.
+// the replica for repair. ownerUID identifies the replica's node, and missedWrites lists the member's hints and marks.
 func (s *ReplicaState) addHintsAndMarks(ownerUID uint64, holderID string, missedWrites []replica.Missed) {
 	for _, m := range missedWrites {
 		if m.Owner == ownerUID && m.Hint {

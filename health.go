@@ -87,7 +87,7 @@ func (db *DB) checkHealth(ctx context.Context) error {
 	}
 	p := db.currentHealthProbe()
 	if _, err := run.Wait(ctx, p.began.Add(probeSyncTimeout), p.done); err != nil {
-		if ended := run.ContextErr(ctx); ended != nil {
+		if ended := run.TranslateContextErr(ctx); ended != nil {
 			// The caller has given up. Skip the remaining checks, which would wait for other members.
 			return ended
 		}
@@ -107,7 +107,7 @@ func notReadyf(format string, a ...any) error {
 // A full volume is tolerated if other members are full too. Taking all of them out of service would also stop
 // reads, and the deletes that free space.
 func (db *DB) checkServingState() error {
-	v, err := db.cluster.ServingView()
+	v, err := db.cluster.ViewIfReady()
 	refuses := db.store.Engine().Refuses()
 	switch {
 	case err != nil:
@@ -118,7 +118,7 @@ func (db *DB) checkServingState() error {
 		return notReadyf("this node is leaving the cluster")
 	case v.Standing(int(v.Self)).Joining && !db.opts.Proxy:
 		return notReadyf("this node is joining, and has not got its data yet")
-	case db.cluster.IsConfinedToOwnDataCentre() && !db.opts.usesLocalLevels():
+	case db.cluster.IsConfinedToOwnDataCentre() && !db.opts.usesLocalConsistency():
 		return db.cluster.NotReadyError()
 	case refuses && !db.currentHealthProbe().othersRefuseWrites():
 		return notReadyf("this node takes no writes: its volume is full or has failed")
@@ -179,8 +179,8 @@ func (db *DB) checkDataCentreHasOwners(v *cluster.View) error {
 		db.opts.DataCenter, max(v.Policy.Owners, v.Ring.N()))
 }
 
-// usesLocalLevels reports whether calls at the default consistency levels work without other data centres.
-func (o *Options) usesLocalLevels() bool {
+// usesLocalConsistency reports whether calls at the default consistency levels work without other data centres.
+func (o *Options) usesLocalConsistency() bool {
 	local := func(l Consistency) bool { return l == LocalOne || l == LocalQuorum || l == One }
 	return local(o.Read) && local(o.Write)
 }
@@ -225,8 +225,8 @@ func (p *healthProbe) isOutdated() bool {
 	}
 }
 
-// healthProbes allows one probe at a time, so that a hung disk blocks only one goroutine.
-type healthProbes struct {
+// latestHealthProbe allows one probe at a time, so that a hung disk blocks only one goroutine.
+type latestHealthProbe struct {
 	sync.Mutex
 	latest *healthProbe
 }
@@ -242,7 +242,7 @@ func (db *DB) currentHealthProbe() *healthProbe {
 	if last := db.probes.latest; last != nil {
 		p.previousSyncDuration = last.syncDuration
 	}
-	p.peerReports = db.requestPeerReports(p.began.Add(probePeersTimeout))
+	p.peerReports = db.requestPeerHealth(p.began.Add(probePeersTimeout))
 	db.probes.latest = p
 	db.life.Go(func() {
 		defer close(p.done)
@@ -269,9 +269,9 @@ type peerReports struct {
 	othersRefuseWrites func() bool
 }
 
-// requestPeerReports asks the other members for their state. Standbys skip the query, because they store no data
+// requestPeerHealth asks the other members for their state. Standbys skip the query, because they store no data
 // and may be numerous.
-func (db *DB) requestPeerReports(deadline time.Time) peerReports {
+func (db *DB) requestPeerHealth(deadline time.Time) peerReports {
 	v := db.cluster.View()
 	if v.Self >= 0 && v.Standing(int(v.Self)).Standby {
 		return peerReports{checkMissedWrites: func() error { return nil }, othersRefuseWrites: func() bool { return false }}
@@ -288,7 +288,7 @@ func (db *DB) requestPeerReports(deadline time.Time) peerReports {
 		return all
 	}
 	missed := func() error {
-		keeper := db.inspect.FindPeerWithUndeliveredWrites(v, answers())
+		keeper := db.inspect.FindPeerWithWritesForThisNode(v, answers())
 		if keeper == "" || db.store.Engine().Refuses() {
 			return nil
 		}
@@ -343,10 +343,10 @@ func (l Limit) String() string {
 	return fmt.Sprintf("%s, %.1f of %.1f MB: %s", l.Resource, float64(l.Used)/1e6, float64(l.Most)/1e6, l.Advice)
 }
 
-func (db *DB) startLimitMonitor() {
+func (db *DB) startResourceMonitor() {
 	g := limits.ResourceMeter{FS: db.opts.FS, Dir: db.store.Dir(), ColdDir: db.opts.ColdDir, Engine: db.store.Engine().Metrics,
 		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes,
-		HandoverBytes: db.opts.maxHandoverBytes()}
+		HandoverBytes: db.opts.maxBytesMovableAtShutdown()}
 	if db.opts.Seed == 0 {
 		// A fixed Seed asks for a deterministic run. The process's memory and file descriptor use vary between
 		// runs, so they are monitored only without a Seed.
@@ -356,8 +356,8 @@ func (db *DB) startLimitMonitor() {
 	db.limits.Start(db.life, g)
 }
 
-// readLimits returns the limits that are nearly reached, or every limit if all is true.
-func (db *DB) readLimits(reader wording.Reader, all bool) (found []Limit) {
+// resourceLimits returns the limits that are nearly reached, or every limit if all is true.
+func (db *DB) resourceLimits(reader wording.Reader, all bool) (found []Limit) {
 	for _, r := range db.limits.LatestUsage() {
 		if all || r.Near {
 			r.Advice = reader.Of(r.Advice)
@@ -374,19 +374,19 @@ func (db *DB) readLimits(reader wording.Reader, all bool) (found []Limit) {
 // adviceSeparator separates the problems in Status.Advice.
 const adviceSeparator = ". Also, "
 
-// buildAdvice returns the text for s.Advice, starting with the non-nil problems. The other fields of s must already
+// buildOperatorAdvice returns the text for s.Advice, starting with the non-nil problems. The other fields of s must already
 // be set.
-func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) string {
+func (db *DB) buildOperatorAdvice(ctx context.Context, s *Status, problems ...error) string {
 	var all []string
 	for _, c := range db.configurationProblems() {
 		problems = append(problems, c.Advice)
 	}
 	for _, fault := range problems {
 		if fault != nil {
-			all = append(all, formatAdvice(ctx, fault))
+			all = append(all, formatErrorAsAdvice(ctx, fault))
 		}
 	}
-	return strings.Join(slices.Concat(all, db.opts.ignoredVariableWarnings(), db.opts.loaderWarnings.All(), s.warningsShownInFields()), adviceSeparator)
+	return strings.Join(slices.Concat(all, db.opts.ignoredEnvVarWarnings(), db.opts.loaderWarnings.All(), s.warningsShownInFields()), adviceSeparator)
 }
 
 // configurationProblems returns the problems with this node's configuration and environment.
@@ -405,8 +405,8 @@ func (db *DB) configurationProblems() (all []condition.Condition) {
 	return slices.Concat(all, db.cluster.SetupProblems(), db.move.SetupProblems(), db.limits.SetupProblems())
 }
 
-// compareSettings returns a warning for each setting in which other members differ from this node.
-func (db *DB) compareSettings(ctx context.Context, v *cluster.View) (faults []condition.Condition) {
+// settingsMismatchWarnings returns a warning for each setting in which other members differ from this node.
+func (db *DB) settingsMismatchWarnings(ctx context.Context, v *cluster.View) (faults []condition.Condition) {
 	others := db.inspect.MismatchedSettings(ctx, v)
 	for _, s := range sharedOptions {
 		if ids := others[s.name]; ids != nil {
@@ -420,7 +420,7 @@ func (db *DB) compareSettings(ctx context.Context, v *cluster.View) (faults []co
 	return faults
 }
 
-func formatAdvice(ctx context.Context, err error) string {
+func formatErrorAsAdvice(ctx context.Context, err error) string {
 	return strings.TrimPrefix(wording.For(ctx).Tell(err), "kvstore: ")
 }
 
@@ -439,7 +439,7 @@ func (s Status) problemsShownInFields() []condition.Condition {
 	all := s.warnings()
 	for _, l := range s.Limits {
 		all = append(all, condition.NewWarning("limit", "this node nears a limit: "+l.Resource,
-			"this node is clear of a limit again: "+l.Resource, errors.New(s.formatNearLimit(l))))
+			"this node is clear of a limit again: "+l.Resource, errors.New(s.formatResourceWarning(l))))
 	}
 	if s.Archive.Fault != "" {
 		advice := errors.New("the archive is in trouble: " + s.Archive.Fault)
@@ -459,7 +459,7 @@ func (s Status) adviceWithoutFieldWarnings() string {
 	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.warningsShownInFields(), adviceSeparator)), adviceSeparator)
 }
 
-func (s Status) formatNearLimit(l Limit) string {
+func (s Status) formatResourceWarning(l Limit) string {
 	return fmt.Sprintf("%s is near a limit: %v", s.NodeID, l)
 }
 

@@ -20,12 +20,12 @@ func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {
 	db, err := Open("", &o)
 	require.NoError(t, err)
 	defer db.Close()
-	require.Empty(t, db.buildAdvice(t.Context(), &Status{Limits: []Limit{{Resource: "indexes"}}}, nil))
+	require.Empty(t, db.buildOperatorAdvice(t.Context(), &Status{Limits: []Limit{{Resource: "indexes"}}}, nil))
 
 	doubts.Add("a setting is ignored")
 	s := Status{NodeID: "a", Epoch: 1, GrantsFault: "line 3", OtherGrants: []string{"b"}, Limits: []Limit{{Resource: "handover"}},
 		Archive: ArchiveStatus{Fault: "no bucket"}, Members: []MemberStatus{{ID: "a", RefusesWrites: true}, {ID: "b"}}, Links: []Link{{From: "a", To: "b"}}}
-	s.Advice = db.buildAdvice(t.Context(), &s, errors.New("c is silent"))
+	s.Advice = db.buildOperatorAdvice(t.Context(), &s, errors.New("c is silent"))
 	for _, fault := range []string{"c is silent", "a setting is ignored", "line 3", "grants of b", "handover", "no bucket", "a takes no writes", "a does not reach b"} {
 		require.Contains(t, s.Advice, fault)
 		require.Equal(t, 1, strings.Count(s.String(), fault), fault)
@@ -47,7 +47,7 @@ func TestAnArchiveInsideTheNodesDirectoryIsAdvisedAgainst(t *testing.T) {
 
 func TestHandoverLimitLeavesTimeForTheLastUpload(t *testing.T) {
 	o := Options{Owners: 3, StopWithin: 30 * time.Second, MoveBytesPerSecond: 1000}
-	require.EqualValues(t, 20_000, o.maxHandoverBytes())
+	require.EqualValues(t, 20_000, o.maxBytesMovableAtShutdown())
 	o.Archive = &Archive{}
-	require.EqualValues(t, 15_000, o.maxHandoverBytes())
+	require.EqualValues(t, 15_000, o.maxBytesMovableAtShutdown())
 }

@@ -68,9 +68,9 @@ func CallOf[Option any](opts []Option) (Call, error) {
 			ofGroup = group.Prefix(string(o))
 		case Cursor:
 			c.Cursor = o
-		case detailOption:
+		case truncateValuesOption:
 			c.KeysOnly = o == KeysOnly
-		case keyOption:
+		case watchKeyOption:
 			c.Key = string(o)
 			if o == "" {
 				err = errs.Invalidf("the key is empty")
@@ -140,9 +140,11 @@ func (it Item) Resolved() Item {
 	return it
 }
 
-// NewVersion returns a version for the n-th write of a fake store. [Version.After] orders such versions by n. They
-// are meaningless to a real cluster.
-func NewVersion(n uint64) Version { return Version{coord.PlainVersion(vclock.Dot{Stamp: n, Actor: 1})} }
+// NewVersion returns a version for the write with the given number in a fake store. [Version.After] orders such
+// versions by that number. They are meaningless to a real cluster.
+func NewVersion(fakeWriteNumber uint64) Version {
+	return Version{coord.PlainVersion(vclock.Dot{Stamp: fakeWriteNumber, Actor: 1})}
+}
 
 // VersionOf converts a vector clock to a Version. It is the inverse of [Version.Clock].
 func VersionOf(clock vclock.Version) Version { return Version{clock} }

@@ -194,13 +194,13 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 			Expires:  deadlineToExpiryTime(newest.Deadline),
 		}
 	case mayAlias && len(set.Siblings) == 1 && len(alive[0].Value) > 0:
-		return siblingItemNoCopy(key, alive[0], version)
+		return itemFromSiblingNoCopy(key, alive[0], version)
 	case len(alive) == 1:
-		return siblingItem(key, alive[0], version)
+		return itemFromSibling(key, alive[0], version)
 	}
 	items := make([]Item, len(alive))
 	for i, s := range alive {
-		items[i] = siblingItem(key, s, vclock.Version{Own: s.Dot})
+		items[i] = itemFromSibling(key, s, vclock.Version{Own: s.Dot})
 	}
 	merged := alive[0]
 	state, err := siblings.MergeCRDTs(alive)
@@ -217,20 +217,20 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 		}
 		merged.Deadline = siblings.LatestExpiryMillis(alive)
 	}
-	it := siblingItem(key, merged, version)
+	it := itemFromSibling(key, merged, version)
 	it.siblings = items
 	it.conflicted = !isState && r.keepsSiblings() && r.merge == nil
 	return it
 }
 
-// siblingItem returns an Item with a copy of the sibling's value.
-func siblingItem(key string, s vclock.Sibling, version vclock.Version) Item {
+// itemFromSibling returns an Item with a copy of the sibling's value.
+func itemFromSibling(key string, s vclock.Sibling, version vclock.Version) Item {
 	s.Value = append(make([]byte, 0, len(s.Value)), s.Value...)
-	return siblingItemNoCopy(key, s, version)
+	return itemFromSiblingNoCopy(key, s, version)
 }
 
-// siblingItemNoCopy returns an Item that aliases the sibling's value.
-func siblingItemNoCopy(key string, s vclock.Sibling, version vclock.Version) Item {
+// itemFromSiblingNoCopy returns an Item that aliases the sibling's value.
+func itemFromSiblingNoCopy(key string, s vclock.Sibling, version vclock.Version) Item {
 	return Item{Key: key, Value: s.Value, found: true,
 		Version: Version{version}, Modified: vclock.StampTime(s.Dot.Stamp), Expires: deadlineToExpiryTime(s.Deadline)}
 }

@@ -43,21 +43,21 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 		return Item{Key: key}, err
 	}
 	defer db.life.Calls.Leave()
-	level := levelFromOptions(opts, db.opts.Read)
+	level := consistencyFromOptions(opts, db.opts.Read)
 	if level == Strong {
 		if err := db.enableStrongCalls(ctx); err != nil {
 			return Item{Key: key}, err
 		}
 	}
 	var watch stopwatch
-	watch.prepareForGet(db, level)
+	watch.initForGetCall(db, level)
 	got, err := db.coord.Get(ctx, key, coord.Level(level), watch.startAt)
 	if err != nil {
 		err = db.toPublicError(err)
 		watch.recordSingleKeyCall(ctx, key, err)
 		return Item{Key: key}, err
 	}
-	it, err := db.itemFromReadAtLevel(level, key, got.Record, db.cluster.NowForExpiry)
+	it, err := db.itemFromReadResult(level, key, got.Record, db.cluster.NowForExpiry)
 	if err == nil && db.needsExpiryCheck(level, &it, &got.Record) {
 		watch.start()
 		it, err = db.confirmExpiryWithOwners(ctx, level, it, got)
@@ -247,7 +247,7 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	case wrote.Tombstone:
 		return Item{Key: key, Version: Version{wrote.Version}}, nil
 	}
-	return siblingItem(key, wrote.Sibling, wrote.Version), nil
+	return itemFromSibling(key, wrote.Sibling, wrote.Version), nil
 }
 
 // runUpdateFunc calls the user's Update function and returns the resulting put or delete.

@@ -64,7 +64,7 @@ type DB struct {
 	journal    outlet.RecentLog
 	events     outlet.CallbackQueue
 
-	probes     healthProbes
+	probes     latestHealthProbe
 	wasHealthy atomic.Bool
 	latencies  latencyRecorderPointer
 
@@ -88,15 +88,15 @@ type DB struct {
 //   - ErrListen if the node cannot listen on its address.
 func Open(dir string, o *Options) (*DB, error) {
 	full, o := withAbsolutePaths(dir, o)
-	db, err := openAbsolute(full, o)
+	db, err := openWithAbsolutePaths(full, o)
 	if err != nil && full != dir {
 		return nil, &relativePathError{err, full, filepath.Clean(dir)}
 	}
 	return db, err
 }
 
-// openAbsolute implements Open after all paths have been made absolute.
-func openAbsolute(dir string, o *Options) (*DB, error) {
+// openWithAbsolutePaths implements Open after all paths have been made absolute.
+func openWithAbsolutePaths(dir string, o *Options) (*DB, error) {
 	db, err := startNode(dir, o)
 	if err != nil {
 		return nil, err
@@ -132,7 +132,7 @@ func startNode(dir string, o *Options) (*DB, error) {
 		return nil, err
 	}
 	db.opts.Logger = db.journal.WrapLogger(db.opts.Logger)
-	for _, variable := range given.ignoredVariableWarnings() {
+	for _, variable := range given.ignoredEnvVarWarnings() {
 		db.opts.Logger.Warn("kvstore: " + variable)
 	}
 	db.opts.Events = db.opts.Events.withAsyncDelivery(&db.events, db.opts.Logger)
@@ -151,7 +151,7 @@ func startNode(dir string, o *Options) (*DB, error) {
 	db.repair.Start()
 	db.move.Start()
 	db.watches.Start()
-	db.startLimitMonitor()
+	db.startResourceMonitor()
 	db.restorer.Start()
 	if db.archiver != nil {
 		db.archiver.Start()
@@ -182,7 +182,7 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	if db.hints, err = hints.Open(life, db.store, db.cluster, o.HintBytes); err != nil {
 		return errs.FromOpenError(dir, err)
 	}
-	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(db.store.Dir(), userOptions))
+	db.move = move.New(life, db.store, db.cluster, db.hints, o.rebalancingConfig(db.store.Dir(), userOptions))
 	if db.archiver != nil {
 		db.move.ShouldAwaitArchive = db.archiver.ShouldDelayPartitionMove
 	}
@@ -200,7 +200,7 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 		db.watches.RegisterHandler()
 	}
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.newLoadGauges(), db.access.Sum)
-	db.inspect.AnnounceSettings(o.sharedSettings())
+	db.inspect.AnnounceSettings(o.clusterWideSettings())
 	db.clients = serve.New(life, db.cluster, clientHandler{db}, db.access)
 	return db.cluster.Listen()
 }
@@ -410,12 +410,12 @@ func (db *DB) checkSafeToStop(ctx context.Context) error {
 // handoverRate is the expected throughput, in bytes per second, when a stopping owner hands its data over.
 const handoverRate = 64 << 20
 
-// maxHandoverBytes estimates how much data a stopping node can transfer to other members within StopWithin. It
+// maxBytesMovableAtShutdown estimates how much data a stopping node can transfer to other members within StopWithin. It
 // returns 0 if nodes keep their data when they stop.
 //
 // A third of StopWithin is reserved for draining calls, agreeing on the membership change and closing. The final
 // archive upload takes further time.
-func (o *Options) maxHandoverBytes() int64 {
+func (o *Options) maxBytesMovableAtShutdown() int64 {
 	if o.Owners == 0 || o.Persistent {
 		return 0
 	}

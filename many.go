@@ -26,7 +26,7 @@ const (
 //
 // If some keys cannot be read, GetMany returns a *[BatchError] that lists them. The other items are still valid.
 func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]Item, error) {
-	return db.getMany(ctx, keys, levelFromOptions(opts, Default), nil)
+	return db.getMany(ctx, keys, consistencyFromOptions(opts, Default), nil)
 }
 
 var (
@@ -80,7 +80,7 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, for
 		}
 		items[i].Key = key
 		if failed[i] == nil {
-			items[i], failed[i] = db.itemFromReadAtLevel(level, key, got[i].Record, db.cluster.NowForExpiry)
+			items[i], failed[i] = db.itemFromReadResult(level, key, got[i].Record, db.cluster.NowForExpiry)
 		}
 		if failed[i] == nil && db.needsExpiryCheck(level, &items[i], &got[i].Record) {
 			expired = append(expired, i)
@@ -162,7 +162,7 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 		return err
 	}
 	defer db.life.Calls.Leave()
-	level, err := nonStrongLevel("batches", levelFromOptions(opts, Default), db.opts.Write)
+	level, err := nonStrongLevel("batches", consistencyFromOptions(opts, Default), db.opts.Write)
 	if err != nil {
 		return err
 	}

@@ -41,20 +41,20 @@ type MutateGetter interface {
 	MutateAndGet(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error)
 }
 
-// MergeableBy returns a Mergeable whose counters, sets and maps are backed by m.
-func MergeableBy(m Mutator) Mergeable { return mutatorBackedMergeable{m} }
+// MergeableBy returns a Mergeable whose counters, sets and maps are backed by backend.
+func MergeableBy(backend Mutator) Mergeable { return crdtFactory{backend} }
 
-type mutatorBackedMergeable struct{ Mutator }
+type crdtFactory struct{ Mutator }
 
-func (m mutatorBackedMergeable) Counter(key string) Counter {
+func (m crdtFactory) Counter(key string) Counter {
 	return Counter{crdtLocation{mutator: m.Mutator, key: key, kind: crdt.CounterKind}}
 }
 
-func (m mutatorBackedMergeable) Set(key string) Set {
+func (m crdtFactory) Set(key string) Set {
 	return Set{crdtLocation{mutator: m.Mutator, key: key, kind: crdt.SetKind}}
 }
 
-func (m mutatorBackedMergeable) Map(key string) Map {
+func (m crdtFactory) Map(key string) Map {
 	return Map{crdtLocation{mutator: m.Mutator, key: key, kind: crdt.MapKind}}
 }
 
@@ -145,7 +145,7 @@ func (db *DB) mutate(ctx context.Context, w *coord.Write, level Consistency) (wr
 type Counter struct{ at crdtLocation }
 
 // Counter returns the counter at key.
-func (db *DB) Counter(key string) Counter { return mutatorBackedMergeable{db}.Counter(key) }
+func (db *DB) Counter(key string) Counter { return crdtFactory{db}.Counter(key) }
 
 // A RequestID makes [Counter.Add] safe to retry after an unknown outcome. A counter applies each ID only once,
 // regardless of the node or the delta. An ID has at most crdt.MaxRequestBytes (64) bytes and must be unique to its
@@ -177,7 +177,7 @@ func (RequestID) counterOption() {}
 // a new subtotal. Once all owners are known to have the old subtotal, a later Add folds it into a current one. That
 // takes about half a minute if all owners are up.
 func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) error {
-	c.at.growStackIfEmbedded()
+	c.at.growStackIfDBIsInProcess()
 	return applyMutation(ctx, c.at, crdt.Mutation{Delta: delta}, opts)
 }
 
@@ -245,7 +245,7 @@ func (c Counter) countFromState(s crdt.State, err error) (int64, error) {
 type Set struct{ at crdtLocation }
 
 // Set returns the set at key.
-func (db *DB) Set(key string) Set { return mutatorBackedMergeable{db}.Set(key) }
+func (db *DB) Set(key string) Set { return crdtFactory{db}.Set(key) }
 
 // Add adds an element of at most crdt.MaxNameBytes (4 KiB) to the set. It has the same options and errors as
 // [Set.Update].
@@ -271,7 +271,7 @@ func (s Set) Remove(ctx context.Context, element string, opts ...ChangeOption) e
 // Each Update reads and rewrites the whole set, so spread a large set over several keys. Removed elements take no
 // space. Each node that recently coordinated an Update adds about 16 bytes.
 func (s Set) Update(ctx context.Context, add, remove []string, opts ...ChangeOption) error {
-	s.at.growStackIfEmbedded()
+	s.at.growStackIfDBIsInProcess()
 	return applyMutation(ctx, s.at, crdt.Mutation{Add: add, Drop: remove}, opts)
 }
 
@@ -288,7 +288,7 @@ func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) 
 // A remote client normally receives only the answer. It fetches the whole set if the set has siblings or is a field
 // of a map, or if the client is wrapped by [MergeableBy] or recorded by kvtest.
 func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (bool, error) {
-	it, membership, err := s.searchRemotelyOrFetch(ctx, element, opts)
+	it, membership, err := s.askContainsOrFetchSet(ctx, element, opts)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, err
 	}
@@ -309,9 +309,9 @@ type remoteSetSearcher interface {
 	SearchSet(ctx context.Context, key, element string, opts []GetOption) (Item, wire.SetContainsResult, error)
 }
 
-// searchRemotelyOrFetch asks a remote node whether the set contains element, if the set's backend supports that. Otherwise it
+// askContainsOrFetchSet asks a remote node whether the set contains element, if the set's backend supports that. Otherwise it
 // returns the key's item and wire.NotSearched, and the caller must search the item.
-func (s Set) searchRemotelyOrFetch(ctx context.Context, element string, opts []GetOption) (Item, wire.SetContainsResult, error) {
+func (s Set) askContainsOrFetchSet(ctx context.Context, element string, opts []GetOption) (Item, wire.SetContainsResult, error) {
 	if remote, ok := s.at.mutator.(remoteSetSearcher); ok && len(element) <= crdt.MaxNameBytes {
 		return remote.SearchSet(ctx, s.at.key, element, opts)
 	}
@@ -329,7 +329,7 @@ func (s Set) searchRemotelyOrFetch(ctx context.Context, element string, opts []G
 type Map struct{ at crdtLocation }
 
 // Map returns the map at key.
-func (db *DB) Map(key string) Map { return mutatorBackedMergeable{db}.Map(key) }
+func (db *DB) Map(key string) Map { return crdtFactory{db}.Map(key) }
 
 // Counter returns the map's counter with the given name. Field names have at most crdt.MaxNameBytes (4 KiB).
 func (m Map) Counter(name string) Counter { return Counter{m.at.withField(name, crdt.CounterKind)} }
@@ -404,10 +404,10 @@ func (p crdtLocation) withField(name string, k crdt.Kind) crdtLocation {
 	return p
 }
 
-// growStackIfEmbedded grows the goroutine's stack if the mutation will run in this process. Growing it once is
+// growStackIfDBIsInProcess grows the goroutine's stack if the mutation will run in this process. Growing it once is
 // cheaper than letting the runtime double it repeatedly. DB.Mutate also grows the stack, but a new goroutine would
 // outgrow its initial stack before it got there.
-func (p *crdtLocation) growStackIfEmbedded() {
+func (p *crdtLocation) growStackIfDBIsInProcess() {
 	if _, embedded := p.mutator.(*DB); embedded {
 		run.GrowStack()
 	}

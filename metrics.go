@@ -145,7 +145,7 @@ func (db *DB) Metrics() Metrics {
 	m.HintAge = db.hints.BacklogAge()
 	m.CatchUpAge = db.repair.TimeSinceFallingBehind()
 	m.MoveAge = db.move.TimeSinceStreamingBegan()
-	m.Limits = db.readLimits(wording.Own(), true)
+	m.Limits = db.resourceLimits(wording.Own(), true)
 	m.Ballots = c.Ballots.Load()
 	m.Outbid = c.Outbid.Load()
 	m.Seals = c.NoOps.Load()
@@ -229,17 +229,17 @@ var (
 	callLabels = [...]string{"get", "get_many", "scan", "put", "delete", "update", "apply", "mutate"}
 	// levelLabels contains the metric label of each consistency level, starting with One. All AtLeast levels share
 	// the last label.
-	levelLabels = [Strong + 1]string(append(levelNames("_"), "at_least"))
+	levelLabels = [Strong + 1]string(append(consistencyNames("_"), "at_least"))
 	// latencyBounds contains the upper bounds of the histogram buckets, from 1 µs to 10 s.
 	latencyBounds = [...]time.Duration{1e3, 5e3, 25e3, 1e5, 25e4, 5e5, 1e6, 25e5, 5e6, 1e7, 25e6, 5e7, 1e8, 25e7, 5e8, 1e9, 25e8, 5e9, 1e10}
 )
 
-// A latencyStripe is one shard of the latency counters, indexed by call, level and bucket.
-type latencyStripe [len(callLabels)][len(levelLabels)][len(latencyBounds) + 1]struct{ calls, nanos atomic.Uint64 }
+// A latencyHistogramShard is one shard of the latency counters, indexed by call, level and bucket.
+type latencyHistogramShard [len(callLabels)][len(levelLabels)][len(latencyBounds) + 1]struct{ calls, nanos atomic.Uint64 }
 
 // A latencyRecorder holds the latency histograms, with one stripe per processor to avoid cache line contention.
 type latencyRecorder struct {
-	stripes []latencyStripe
+	stripes []latencyHistogramShard
 	// localStripe picks the shard of counters that a call updates. A sync.Pool tends to return the same shard on
 	// the same processor, which avoids contention.
 	localStripe sync.Pool
@@ -251,7 +251,7 @@ type latencyRecorderPointer = atomic.Pointer[latencyRecorder]
 // MeasureLatencies turns on the histograms in Metrics.Latencies, at a cost of two clock reads per call. Calling it
 // again has no effect. It is called by admin.Handler.
 func (db *DB) MeasureLatencies() {
-	l := &latencyRecorder{stripes: make([]latencyStripe, runtime.GOMAXPROCS(0))}
+	l := &latencyRecorder{stripes: make([]latencyHistogramShard, runtime.GOMAXPROCS(0))}
 	var turn atomic.Uint32
 	l.localStripe.New = func() any { return &l.stripes[turn.Add(1)%uint32(len(l.stripes))] }
 	db.latencies.CompareAndSwap(nil, l)
@@ -267,15 +267,15 @@ func (db *DB) recordLatency(call callKind, level Consistency, took time.Duration
 	for i < len(latencyBounds) && took > latencyBounds[i] {
 		i++
 	}
-	stripe := l.localStripe.Get().(*latencyStripe)
-	bucket := &stripe[call][db.levelIndex(call, level)][i]
+	stripe := l.localStripe.Get().(*latencyHistogramShard)
+	bucket := &stripe[call][db.consistencyLabelIndex(call, level)][i]
 	bucket.calls.Add(1)
 	bucket.nanos.Add(uint64(took))
 	l.localStripe.Put(stripe)
 }
 
-// levelIndex returns the index of a call's consistency level in levelLabels.
-func (db *DB) levelIndex(call callKind, level Consistency) int {
+// consistencyLabelIndex returns the index of a call's consistency level in levelLabels.
+func (db *DB) consistencyLabelIndex(call callKind, level Consistency) int {
 	if level == Default {
 		level = db.opts.Read
 		if call.isWrite() {
@@ -294,7 +294,7 @@ func (db *DB) latencyHistograms() (all []Latency) {
 	}
 	for call := range callKind(len(callLabels)) {
 		for level := range levelLabels {
-			if h := l.histogram(call, level); h.Count > 0 || level == db.levelIndex(call, Default) {
+			if h := l.histogram(call, level); h.Count > 0 || level == db.consistencyLabelIndex(call, Default) {
 				all = append(all, h)
 			}
 		}

@@ -371,14 +371,14 @@ func setDefault[T comparable](v *T, d T) {
 func (o Options) String() string {
 	e := o.withDefaults("-")
 	var b strings.Builder
-	for _, r := range e.optionRows() {
+	for _, r := range e.optionDescriptors() {
 		fmt.Fprintf(&b, "%-15s %v\n", r.name, r.value)
 	}
 	return b.String()
 }
 
-// An optionRow describes one option for Options.String and Options.FromEnv.
-type optionRow struct {
+// An optionDescriptor describes one option for Options.String and Options.FromEnv.
+type optionDescriptor struct {
 	name string
 	// value is what String prints. For a secret, it shows only whether the secret is set.
 	value any
@@ -390,59 +390,59 @@ type optionRow struct {
 	overriddenVariable func() string
 }
 
-// newOptionRow describes an option that is printed as is and parsed from a single environment variable.
-func newOptionRow[T any](name string, field *T, variable string, parse func(string) (T, error)) optionRow {
+// describeOption describes an option that is printed as is and parsed from a single environment variable.
+func describeOption[T any](name string, field *T, variable string, parse func(string) (T, error)) optionDescriptor {
 	overridden := func() string {
 		if settings.ConflictsWithEnv(*field, variable, parse) {
 			return settings.VariablePrefix + variable
 		}
 		return ""
 	}
-	return optionRow{name, *field, func() error { return settings.FillFromEnv(field, variable, parse) }, overridden}
+	return optionDescriptor{name, *field, func() error { return settings.FillFromEnv(field, variable, parse) }, overridden}
 }
 
-// optionRows lists the options in the order in which String prints them.
-func (o *Options) optionRows() []optionRow {
-	return []optionRow{
-		newOptionRow("NodeID", &o.NodeID, "NODE_ID", settings.ParseString),
-		newOptionRow("Cluster", &o.Cluster, "CLUSTER", settings.ParseString),
-		newOptionRow("Listen", &o.Listen, "LISTEN", settings.ParseString),
-		newOptionRow("Advertise", &o.Advertise, "ADVERTISE", settings.ParseString),
-		newOptionRow("Zone", &o.Zone, "ZONE", settings.ParseString),
-		newOptionRow("DataCenter", &o.DataCenter, "DATA_CENTER", settings.ParseString),
+// optionDescriptors lists the options in the order in which String prints them.
+func (o *Options) optionDescriptors() []optionDescriptor {
+	return []optionDescriptor{
+		describeOption("NodeID", &o.NodeID, "NODE_ID", settings.ParseString),
+		describeOption("Cluster", &o.Cluster, "CLUSTER", settings.ParseString),
+		describeOption("Listen", &o.Listen, "LISTEN", settings.ParseString),
+		describeOption("Advertise", &o.Advertise, "ADVERTISE", settings.ParseString),
+		describeOption("Zone", &o.Zone, "ZONE", settings.ParseString),
+		describeOption("DataCenter", &o.DataCenter, "DATA_CENTER", settings.ParseString),
 		{name: "Seeds", value: o.Seeds},
-		newOptionRow("Expect", &o.Expect, "EXPECT", settings.ParseInt),
-		newOptionRow("Bootstrap", &o.Bootstrap, "BOOTSTRAP", settings.ParseBool),
-		newOptionRow("Rejoin", &o.Rejoin, "REJOIN", settings.ParseBool),
-		newOptionRow("Owners", &o.Owners, "OWNERS", settings.ParseInt),
-		newOptionRow("Persistent", &o.Persistent, "PERSISTENT", settings.ParseBool),
-		newOptionRow("ReplaceAfter", &o.ReplaceAfter, "REPLACE_AFTER", settings.ParseDuration),
-		newOptionRow("StopWithin", &o.StopWithin, "STOP_WITHIN", settings.ParseDuration),
+		describeOption("Expect", &o.Expect, "EXPECT", settings.ParseInt),
+		describeOption("Bootstrap", &o.Bootstrap, "BOOTSTRAP", settings.ParseBool),
+		describeOption("Rejoin", &o.Rejoin, "REJOIN", settings.ParseBool),
+		describeOption("Owners", &o.Owners, "OWNERS", settings.ParseInt),
+		describeOption("Persistent", &o.Persistent, "PERSISTENT", settings.ParseBool),
+		describeOption("ReplaceAfter", &o.ReplaceAfter, "REPLACE_AFTER", settings.ParseDuration),
+		describeOption("StopWithin", &o.StopWithin, "STOP_WITHIN", settings.ParseDuration),
 		{name: "Archive", value: o.Archive != nil},
 		{name: "RestoreFrom", value: o.RestoreFrom != nil},
-		newOptionRow("N", &o.N, "REPLICAS", settings.ParseInt),
-		newOptionRow("SloppyQuorum", &o.SloppyQuorum, "SLOPPY_QUORUM", settings.ParseBool),
-		newOptionRow("Read", &o.Read, "READ", ParseConsistency),
-		newOptionRow("Write", &o.Write, "WRITE", ParseConsistency),
-		newOptionRow("Conflicts", &o.Conflicts, "CONFLICTS", settings.EnumParser(LastWriterWins, KeepSiblings)),
-		newOptionRow("Partitions", &o.Partitions, "PARTITIONS", settings.ParseInt),
-		newOptionRow("Weight", &o.Weight, "WEIGHT", settings.ParseFloat),
-		newOptionRow("Proxy", &o.Proxy, "PROXY", settings.ParseBool),
-		newOptionRow("Sync", &o.Sync, "SYNC", settings.ParseSyncPolicy),
-		newOptionRow("MemoryBytes", &o.MemoryBytes, "MEMORY_BYTES", settings.ParseSize),
-		newOptionRow("HintBytes", &o.HintBytes, "HINT_BYTES", settings.ParseSize),
-		newOptionRow("WatchBytes", &o.WatchBytes, "WATCH_BYTES", settings.ParseSize),
-		newOptionRow("MoveBytesPerSecond", &o.MoveBytesPerSecond, "MOVE_BYTES_PER_SECOND", settings.ParseSize),
-		newOptionRow("ColdDir", &o.ColdDir, "COLD_DIR", settings.ParseString),
-		newOptionRow("ColdAfter", &o.ColdAfter, "COLD_AFTER", settings.ParseDuration),
-		newOptionRow("ColdBottom", &o.ColdBottom, "COLD_BOTTOM", settings.ParseBool),
-		newOptionRow("Zstd", &o.Zstd, "ZSTD", settings.ParseBool),
-		newOptionRow("MaxKeyBytes", &o.MaxKeyBytes, "MAX_KEY_BYTES", settings.ParseSize),
-		newOptionRow("MaxValueBytes", &o.MaxValueBytes, "MAX_VALUE_BYTES", settings.ParseSize),
-		newOptionRow("MaxClockOffset", &o.MaxClockOffset, "MAX_CLOCK_OFFSET", settings.ParseDuration),
-		newOptionRow("MaxRequest", &o.MaxRequest, "MAX_REQUEST", settings.ParseDuration),
-		newOptionRow("GossipInterval", &o.GossipInterval, "GOSSIP_INTERVAL", settings.ParseDuration),
-		newOptionRow("SuspectAfter", &o.SuspectAfter, "SUSPECT_AFTER", settings.ParseDuration),
+		describeOption("N", &o.N, "REPLICAS", settings.ParseInt),
+		describeOption("SloppyQuorum", &o.SloppyQuorum, "SLOPPY_QUORUM", settings.ParseBool),
+		describeOption("Read", &o.Read, "READ", ParseConsistency),
+		describeOption("Write", &o.Write, "WRITE", ParseConsistency),
+		describeOption("Conflicts", &o.Conflicts, "CONFLICTS", settings.EnumParser(LastWriterWins, KeepSiblings)),
+		describeOption("Partitions", &o.Partitions, "PARTITIONS", settings.ParseInt),
+		describeOption("Weight", &o.Weight, "WEIGHT", settings.ParseFloat),
+		describeOption("Proxy", &o.Proxy, "PROXY", settings.ParseBool),
+		describeOption("Sync", &o.Sync, "SYNC", settings.ParseSyncPolicy),
+		describeOption("MemoryBytes", &o.MemoryBytes, "MEMORY_BYTES", settings.ParseSize),
+		describeOption("HintBytes", &o.HintBytes, "HINT_BYTES", settings.ParseSize),
+		describeOption("WatchBytes", &o.WatchBytes, "WATCH_BYTES", settings.ParseSize),
+		describeOption("MoveBytesPerSecond", &o.MoveBytesPerSecond, "MOVE_BYTES_PER_SECOND", settings.ParseSize),
+		describeOption("ColdDir", &o.ColdDir, "COLD_DIR", settings.ParseString),
+		describeOption("ColdAfter", &o.ColdAfter, "COLD_AFTER", settings.ParseDuration),
+		describeOption("ColdBottom", &o.ColdBottom, "COLD_BOTTOM", settings.ParseBool),
+		describeOption("Zstd", &o.Zstd, "ZSTD", settings.ParseBool),
+		describeOption("MaxKeyBytes", &o.MaxKeyBytes, "MAX_KEY_BYTES", settings.ParseSize),
+		describeOption("MaxValueBytes", &o.MaxValueBytes, "MAX_VALUE_BYTES", settings.ParseSize),
+		describeOption("MaxClockOffset", &o.MaxClockOffset, "MAX_CLOCK_OFFSET", settings.ParseDuration),
+		describeOption("MaxRequest", &o.MaxRequest, "MAX_REQUEST", settings.ParseDuration),
+		describeOption("GossipInterval", &o.GossipInterval, "GOSSIP_INTERVAL", settings.ParseDuration),
+		describeOption("SuspectAfter", &o.SuspectAfter, "SUSPECT_AFTER", settings.ParseDuration),
 		{name: "ClusterKey", value: len(o.ClusterKey) > 0},
 		{name: "TLS", value: o.TLS != nil},
 		{name: "ClientToken", value: o.ClientToken != ""},

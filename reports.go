@@ -50,14 +50,14 @@ func (db *DB) runUsageQuery(ctx context.Context, q usage.Query) (part usage.Quer
 // prefixesReadableByCaller returns the key prefixes that the caller in ctx may see in a report. If ctx has no remote caller, the
 // request comes from the embedding program, which may see all keys.
 func prefixesReadableByCaller(ctx context.Context) activity.AllowedKeyPrefixes {
-	if caller := access.DiagnosticsViewerFromContext(ctx); caller != nil {
+	if caller := access.ReportRequesterFromContext(ctx); caller != nil {
 		return activity.NewAllowedKeyPrefixes(caller.Readable()...)
 	}
 	return activity.NewAllowedKeyPrefixes("")
 }
 
 func (s clientHandler) answerReportRequest(ctx context.Context, q *wire.Request) wire.Reply {
-	ctx = access.ContextWithDiagnosticsViewer(ctx, q.Caller)
+	ctx = access.ContextWithReportRequester(ctx, q.Caller)
 	switch q.Op {
 	case wire.HotKeys:
 		return jsonReply(s.db.HotKeys(ctx))

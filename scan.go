@@ -24,22 +24,22 @@ func Prefix(p string) ScanOption { return prefixOption(p) }
 
 // KeysOnly makes a Scan omit values, which the owners then do not send. The items still have their version and
 // expiry, but their Value and their siblings' Values are nil.
-const KeysOnly detailOption = detailOption(owner.Keys)
+const KeysOnly truncateValuesOption = truncateValuesOption(owner.Keys)
 
 // crdtStatesOnly is a scan option that returns the values of counters, sets and maps, and omits all other values.
 // Package bridge exposes it to the project's other packages.
-const crdtStatesOnly = detailOption(owner.States)
+const crdtStatesOnly = truncateValuesOption(owner.States)
 
-type detailOption owner.ValueTruncation
+type truncateValuesOption owner.ValueTruncationMode
 
-func (detailOption) scanOption() {}
+func (truncateValuesOption) scanOption() {}
 
 // buildScanQuery converts scan options to a query. The call argument must be the result of CallOf(opts).
 func buildScanQuery(call *Call, opts []ScanOption) coord.ScanQuery {
 	q := coord.ScanQuery{Prefix: strings.TrimSuffix(call.Prefix, call.NamePrefix), NamePrefix: call.NamePrefix, After: string(call.Cursor)}
 	for _, o := range opts {
-		if detail, ok := o.(detailOption); ok {
-			q.Detail = owner.ValueTruncation(detail)
+		if detail, ok := o.(truncateValuesOption); ok {
+			q.Detail = owner.ValueTruncationMode(detail)
 		}
 	}
 	return q
@@ -88,7 +88,7 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 // loop between fetches.
 func fetchScanPage[T any](
 	ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T,
-	set func(dst *T, r *coord.ScannedRecord, detail owner.ValueTruncation) (found bool, err error),
+	set func(dst *T, r *coord.ScannedRecord, detail owner.ValueTruncationMode) (found bool, err error),
 ) (page []T, more bool, err error) {
 	if err := db.beginCall(ctx); err != nil {
 		return nil, false, err
@@ -113,7 +113,7 @@ func fetchScanPage[T any](
 }
 
 // convertScannedRecordInto stores a scanned record in dst if it has a value.
-func (db *DB) convertScannedRecordInto(dst *Item, r *coord.ScannedRecord, detail owner.ValueTruncation) (found bool, err error) {
+func (db *DB) convertScannedRecordInto(dst *Item, r *coord.ScannedRecord, detail owner.ValueTruncationMode) (found bool, err error) {
 	it, err := db.scannedItem(r, detail)
 	if it.found {
 		*dst = it
@@ -124,7 +124,7 @@ func (db *DB) convertScannedRecordInto(dst *Item, r *coord.ScannedRecord, detail
 func newItems(n int) []Item { return make([]Item, n) }
 
 // scannedItem converts a scanned record, whose values may have been omitted, to an Item.
-func (db *DB) scannedItem(r *coord.ScannedRecord, detail owner.ValueTruncation) (it Item, err error) {
+func (db *DB) scannedItem(r *coord.ScannedRecord, detail owner.ValueTruncationMode) (it Item, err error) {
 	resolver := db.opts.Conflicts
 	if detail != owner.Values && resolver.merge != nil {
 		// This scan does not fetch whole values, so the user's merge function cannot run. Pick the newest sibling
@@ -153,9 +153,9 @@ type Page struct {
 }
 
 // Pages is like Scan, but iterates over pages, so that the caller can stop after a limited amount of work even if
-// no key has matched. The from argument is the token at which to start (see ring.Token). A Cursor in opts takes
+// no key has matched. The startToken argument is the token at which to start (see ring.Token). A Cursor in opts takes
 // precedence if it is later. A page returned with an error has no items.
-func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.Seq2[Page, error] {
+func (db *DB) Pages(ctx context.Context, startToken uint64, opts ...ScanOption) iter.Seq2[Page, error] {
 	call, bad := CallOf(opts)
 	query := buildScanQuery(&call, opts)
 	return func(yield func(Page, error) bool) {
@@ -164,7 +164,7 @@ func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.S
 			return
 		}
 		scan := db.coord.NewScan(coord.Level(cmp.Or(call.Level, db.opts.Read)), query)
-		scan.Resume(from)
+		scan.Resume(startToken)
 		for first := true; ; first = false {
 			before, _ := scan.Position()
 			watch := db.startStopwatch(callScan, call.Level)
@@ -219,7 +219,7 @@ func (g Group) DeleteAll(ctx context.Context, kv KV, opts ...BatchOption) error 
 	// This many keys fit in a Batch even at the maximum key size.
 	const keysAtOnce = 100
 	var b Batch
-	for it, err := range kv.Scan(ctx, g, levelFromOptions(opts, Default)) {
+	for it, err := range kv.Scan(ctx, g, consistencyFromOptions(opts, Default)) {
 		if err != nil {
 			return err
 		}

@@ -31,7 +31,7 @@ type redisBatchContext struct {
 
 type redisBatchKey struct{}
 
-func (b bridgedDB) ShareCall(ctx context.Context) bridge.SharedCall {
+func (b dbInternals) ShareCall(ctx context.Context) bridge.SharedCall {
 	if !b.db.hasRunRedisBatch.Load() {
 		b.db.hasRunRedisBatch.Store(true)
 	}
@@ -103,14 +103,14 @@ func (c *redisBatchContext) RecordCommand(key string, isWrite bool, queued time.
 	took := c.took + queued
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
-		c.keepOnlyKeysThatWaited()
+		c.selectKeysForSlowCallLog()
 		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(key)}, append([]string{key}, c.keys...), err)
 	}
 }
 
-// keepOnlyKeysThatWaited reduces c.keys to a few keys on which this node had to wait during the batch. The slow-call
+// selectKeysForSlowCallLog reduces c.keys to a few keys on which this node had to wait during the batch. The slow-call
 // log looks these keys up to explain each slow command, and looking up all keys would be expensive.
-func (c *redisBatchContext) keepOnlyKeysThatWaited() {
+func (c *redisBatchContext) selectKeysForSlowCallLog() {
 	const maxKept = 4
 	db := c.watch.db
 	var kept []string

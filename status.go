@@ -174,7 +174,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	for _, c := range r.otherSettings {
 		problems = append(problems, c.Advice)
 	}
-	r.status.Advice = db.buildAdvice(ctx, &r.status, problems...)
+	r.status.Advice = db.buildOperatorAdvice(ctx, &r.status, problems...)
 	return r.status, nil
 }
 
@@ -208,7 +208,7 @@ func (db *DB) collectStatus(ctx context.Context, mode statusQueryMode) *statusRe
 	r := new(statusReport)
 	s := &r.status
 	*s = Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.CanServeDefaultConsistency(), KeepsSiblings: db.KeepsSiblings()}
-	s.Limits = db.readLimits(wording.For(ctx), false)
+	s.Limits = db.resourceLimits(wording.For(ctx), false)
 	s.GrantsFault = db.access.RefusedChange()
 	if !s.Ready {
 		r.trouble = db.cluster.NotReadyError()
@@ -275,7 +275,7 @@ func (db *DB) collectStatus(ctx context.Context, mode statusQueryMode) *statusRe
 		archiveIsKnown := s.Archive.Enabled && db.cluster.Ready() && ownerAnswers
 		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
 		advice := db.move.OperatorAdvice(ctx, v, seen, archiveInDoubt, mode != localStatus)
-		r.trouble = cmp.Or(move.AddOwnersOptionAdvice(v, advice), r.trouble)
+		r.trouble = cmp.Or(move.SuggestOwnersOption(v, advice), r.trouble)
 	}
 	return r
 }
@@ -293,7 +293,7 @@ func (db *DB) pollClusterStatus(ctx context.Context, r *statusReport, mode statu
 		ask(func() { s.Change = new(toPublicProgress(db.move.Progress(ctx, v))) })
 	}
 	ask(func() { s.Archive = db.archiveStatus(ctx, v) })
-	ask(func() { r.otherSettings = db.compareSettings(ctx, v) })
+	ask(func() { r.otherSettings = db.settingsMismatchWarnings(ctx, v) })
 	members, s.AtRisk, s.NoQuorum = db.inspect.PollMemberStatuses(ctx, v)
 	asking.Wait()
 	s.EstimatedKeys = db.inspect.EstimateKeyCountFromStatuses(v, members)
@@ -341,7 +341,7 @@ func (s Status) String() string {
 		advice = "advice: " + untold + "\n"
 	}
 	for _, l := range s.Limits {
-		advice += s.formatNearLimit(l) + "\n"
+		advice += s.formatResourceWarning(l) + "\n"
 	}
 	for _, warning := range s.warnings() {
 		advice += "warning: " + warning.Advice.Error() + "\n"
@@ -389,7 +389,7 @@ func (s Status) String() string {
 		fmt.Fprintf(&b, "an estimated %d keys\n", s.EstimatedKeys)
 	}
 	b.WriteString(s.formatDataBytes())
-	for _, c := range s.backlogConditions() {
+	for _, c := range s.overdueWorkWarnings() {
 		fmt.Fprintln(&b, c.Advice)
 	}
 	b.WriteString(s.Archive.String())
@@ -436,9 +436,9 @@ func (s Status) String() string {
 	return b.String()
 }
 
-// backlogConditions returns a warning for each kind of background work that is more than minReportedBacklogAge
+// overdueWorkWarnings returns a warning for each kind of background work that is more than minReportedBacklogAge
 // behind.
-func (s Status) backlogConditions() (all []condition.Condition) {
+func (s Status) overdueWorkWarnings() (all []condition.Condition) {
 	for _, b := range []struct {
 		work   string
 		age    time.Duration
@@ -696,9 +696,9 @@ func (db *DB) Intent(ctx context.Context) (intent []byte, epoch uint64, err erro
 // of the members, and ErrNotReady while some run version 0.1.0.
 //
 // Deprecated: Put a key with IfUnchanged instead. SwapIntent exists for package autoscale, and still works.
-func (db *DB) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error) {
+func (db *DB) SwapIntent(ctx context.Context, expectedEpoch uint64, intent []byte) (swapped bool, err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
-		swapped, err = db.move.SwapIntent(ctx, epoch, intent)
+		swapped, err = db.move.SwapIntent(ctx, expectedEpoch, intent)
 		return err
 	})
 	return swapped, err

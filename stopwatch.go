@@ -33,9 +33,9 @@ func (db *DB) startStopwatch(call callKind, level Consistency) stopwatch {
 	return stopwatch{db: db, began: run.Now(), running: true, call: call, level: level}
 }
 
-// prepareForGet initializes s for a Get. It starts the stopwatch only if latency measurement is on. Otherwise the
+// initForGetCall initializes s for a Get. It starts the stopwatch only if latency measurement is on. Otherwise the
 // Get starts it later if needed, so that a fast read from memory avoids reading the clock.
-func (s *stopwatch) prepareForGet(db *DB, level Consistency) {
+func (s *stopwatch) initForGetCall(db *DB, level Consistency) {
 	s.db = db
 	s.level = level
 	if db.latencies.Load() != nil {

@@ -22,12 +22,12 @@ type Watcher interface {
 type WatchOption interface{ watchOption() }
 
 type (
-	keyOption       string
+	watchKeyOption  string
 	heartbeatOption uint8
 )
 
 // Key restricts a Watch to a single key.
-func Key(key string) WatchOption { return keyOption(key) }
+func Key(key string) WatchOption { return watchKeyOption(key) }
 
 // Heartbeat makes a Watch repeat the CaughtUp event every second, each time with a later AsOf.
 const Heartbeat heartbeatOption = 1
@@ -37,14 +37,14 @@ const Heartbeat heartbeatOption = 1
 // Reset. The zero WatchCursor starts from the beginning.
 type WatchCursor string
 
-func (keyOption) watchOption()       {}
-func (heartbeatOption) watchOption() {}
-func (WatchCursor) watchOption()     {}
-func (Consistency) watchOption()     {}
-func (Group) watchOption()           {}
-func (prefixOption) watchOption()    {}
-func (Cursor) watchOption()          {} // Every ScanOption needs this method, but Watch rejects a Cursor.
-func (detailOption) watchOption()    {} // Watch rejects KeysOnly.
+func (watchKeyOption) watchOption()       {}
+func (heartbeatOption) watchOption()      {}
+func (WatchCursor) watchOption()          {}
+func (Consistency) watchOption()          {}
+func (Group) watchOption()                {}
+func (prefixOption) watchOption()         {}
+func (Cursor) watchOption()               {} // Every ScanOption needs this method, but Watch rejects a Cursor.
+func (truncateValuesOption) watchOption() {} // Watch rejects KeysOnly.
 
 // An EventKind is the type of an Event.
 type EventKind uint8
@@ -164,7 +164,7 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 			event.Cause = db.toPublicError(e.Cause)
 		}
 		if e.State != nil {
-			event.Item = db.watchedItem(e.State.Key, e.State.Value)
+			event.Item = db.itemFromWatchResult(e.State.Key, e.State.Value)
 		}
 		return yield(event, nil)
 	}
@@ -193,8 +193,8 @@ func (db *DB) startWatcher(filter wire.KeyFilter, level Consistency, heartbeat b
 	return db.watches.Watch(filter, reads, heartbeat, wake), nil
 }
 
-// watchedItem converts a record read by a watch to an Item, copying the value.
-func (db *DB) watchedItem(key string, r watch.ReadResult) Item {
+// itemFromWatchResult converts a record read by a watch to an Item, copying the value.
+func (db *DB) itemFromWatchResult(key string, r watch.ReadResult) Item {
 	r.Record.Value = append([]byte{}, r.Record.Value...)
 	// Decoding cannot fail, because the watch has already decoded this record.
 	it, _ := db.opts.Conflicts.itemFromRecord(key, r.Record, func() time.Time { return r.At })
@@ -206,7 +206,7 @@ func (s clientHandler) Watch(begin wire.WatchCommand, wake func()) (*watch.Watch
 }
 
 func (s clientHandler) Watched(state *watch.KeyState[watch.ReadResult]) wire.Item {
-	it := s.db.watchedItem(state.Key, state.Value)
+	it := s.db.itemFromWatchResult(state.Key, state.Value)
 	sent := it.toWire()
 	sent.Key = state.Key
 	return sent

@@ -77,7 +77,7 @@ func (h *handler) readKeyList(r *http.Request) (keyListPage, error) {
 				return l, nil
 			}
 			listed := newItemPreview(it, maxListedValueBytes)
-			listed.Query = queryForKey(it.Key)
+			listed.Query = urlQueryForKey(it.Key)
 			listed.Siblings = nil
 			l.Items = append(l.Items, listed)
 			q.Set("after", string(it.Cursor()))

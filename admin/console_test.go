@@ -229,7 +229,7 @@ func TestBrowsingGivesEveryKeyOnce(t *testing.T) {
 	for i := range 2*keysPerPage + 3 {
 		key := kvstore.Group("g").Key(strings.Repeat("n", i))
 		require.NoError(t, db.Counter(key).Add(ctx, 7))
-		want = append(want, queryForKey(key))
+		want = append(want, urlQueryForKey(key))
 	}
 	for _, next := range []string{"group=g", "browse=", "prefix=g"} {
 		var got []string

@@ -41,7 +41,7 @@ func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, 
 		diagnoseQuorums(s, members),
 		diagnoseMembers(members),
 		diagnoseLinks(s),
-		diagnoseLimits(s),
+		diagnoseResourceLimits(s),
 		diagnoseGrants(s),
 		diagnoseArchive(&s.Archive),
 		diagnoseDataMovement(s, members),
@@ -152,9 +152,9 @@ func diagnoseArchive(a *kvstore.ArchiveStatus) []finding {
 	return nil
 }
 
-// diagnoseLimits reports resources that are near their limit. It skips the memory for table indexes. A large node
+// diagnoseResourceLimits reports resources that are near their limit. It skips the memory for table indexes. A large node
 // always uses all of that memory, and the only effect is more disk reads.
-func diagnoseLimits(s *kvstore.Status) (all []finding) {
+func diagnoseResourceLimits(s *kvstore.Status) (all []finding) {
 	for _, l := range s.Limits {
 		if l.Resource != "indexes" {
 			says := fmt.Sprintf("%s is at %.0f %% of its limit of %s.", s.NodeID, 100*float64(l.Used)/float64(l.Most), l.Resource)
@@ -219,14 +219,14 @@ func (n memberIDs) singularOrPlural(singular, plural string) string {
 
 // formatSentence returns a sentence about the members, such as "a is slow" or "a and b are slow". The arguments are
 // the two forms of the text after the names. At most three members are named.
-func (n memberIDs) formatSentence(singular, plural string) string {
+func (n memberIDs) formatSentence(singularVerbPhrase, pluralVerbPhrase string) string {
 	subject := strings.Join(n, " and ")
 	if len(n) == 3 {
 		subject = n[0] + ", " + n[1] + " and " + n[2]
 	} else if len(n) > 3 {
 		subject = fmt.Sprintf("%s, %s and %d others", n[0], n[1], len(n)-2)
 	}
-	return subject + " " + n.singularOrPlural(singular, plural)
+	return subject + " " + n.singularOrPlural(singularVerbPhrase, pluralVerbPhrase)
 }
 
 // trimPackagePrefix removes a leading "kvstore: " or "lsm: " from a message.

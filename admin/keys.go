@@ -30,19 +30,19 @@ type keyDetails struct {
 
 // replicaDetails describes one owner's replica of a key.
 type replicaDetails struct {
-	Node  string       `json:"node"`
-	State string       `json:"state"` // such as "absent"; copied from kvstore.ReplicaState.State
-	Error string       `json:"error,omitempty"`
-	Item  itemPreview  `json:"item"`
-	Clock []clockEntry `json:"clock"`
+	Node  string             `json:"node"`
+	State string             `json:"state"` // such as "absent"; copied from kvstore.ReplicaState.State
+	Error string             `json:"error,omitempty"`
+	Item  itemPreview        `json:"item"`
+	Clock []vectorClockEntry `json:"clock"`
 	// BehindSince is the time of the oldest write that another owner holds and this one has not seen.
 	BehindSince int64    `json:"behindSince,omitempty"`
 	Hints       []string `json:"hints,omitempty"`
 	Marks       []string `json:"marks,omitempty"`
 }
 
-// A clockEntry is one entry of a vector clock: the latest write by one writer that a replica has seen.
-type clockEntry struct {
+// A vectorClockEntry is one entry of a vector clock: the latest write by one writer that a replica has seen.
+type vectorClockEntry struct {
 	Writer string `json:"writer"`
 	Time   int64  `json:"time"`
 }
@@ -110,7 +110,7 @@ func (h *handler) serveKeyDetails(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *handler) readKeyDetails(r *http.Request) (j keyDetails, err error) {
-	key, err := keyFromQuery(r)
+	key, err := keyFromURLQuery(r)
 	if err != nil {
 		return j, err
 	}
@@ -137,7 +137,7 @@ func (h *handler) readKeyDetails(r *http.Request) (j keyDetails, err error) {
 			c.Error = trimPackagePrefix(s.Err.Error())
 		}
 		for _, d := range dotsNewestFirst(toVectorClock(s.Version)) {
-			c.Clock = append(c.Clock, clockEntry{writerLabel(d), vclock.StampTime(d.Stamp).UnixMilli()})
+			c.Clock = append(c.Clock, vectorClockEntry{writerLabel(d), vclock.StampTime(d.Stamp).UnixMilli()})
 		}
 		j.Copies = append(j.Copies, c)
 	}

@@ -41,7 +41,7 @@ func (h *handler) serveHotKeys(w http.ResponseWriter, r *http.Request) {
 		writeJSON(w, nil, err)
 		return
 	}
-	list, err := h.db.HotKeys(access.ContextWithDiagnosticsViewer(r.Context(), requestCaller(r)))
+	list, err := h.db.HotKeys(access.ContextWithReportRequester(r.Context(), requestCaller(r)))
 	linked := report.List[row]{Rows: []row{}, Scope: list.Scope}
 	for _, hot := range list.Rows {
 		linked.Rows = append(linked.Rows, row{hot, linkTo(hot.Name)})
@@ -65,7 +65,7 @@ func (h *handler) serveSlowCalls(w http.ResponseWriter, r *http.Request) {
 		h.guard.Reject(w, r, refusal)
 		return
 	}
-	list, err := h.db.SlowCalls(access.ContextWithDiagnosticsViewer(r.Context(), &reader))
+	list, err := h.db.SlowCalls(access.ContextWithReportRequester(r.Context(), &reader))
 	linked := report.List[row]{Rows: []row{}, Scope: list.Scope}
 	for _, call := range list.Rows {
 		linked.Rows = append(linked.Rows, row{call, linkTo(call.Name)})
@@ -103,7 +103,7 @@ func (h *handler) readUsage(r *http.Request) (usageReportWithLinks, error) {
 		return usageReportWithLinks{}, err
 	}
 	under := q.Get("prefix")
-	u, err := h.db.Usage(access.ContextWithDiagnosticsViewer(r.Context(), requestCaller(r)), &report.UsageOptions{Prefix: under})
+	u, err := h.db.Usage(access.ContextWithReportRequester(r.Context(), requestCaller(r)), &report.UsageOptions{Prefix: under})
 	linked := usageReportWithLinks{u, []prefixRowWithLink{}, []sizeRowWithLink{}}
 	for i, p := range u.Prefixes {
 		if i >= maxListedSizes {

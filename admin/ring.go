@@ -84,7 +84,7 @@ func locateKey(r *ring.Ring, key string) (keyPlacement, error) {
 }
 
 func (h *handler) serveKeyPlacement(w http.ResponseWriter, r *http.Request) {
-	key, err := keyFromQuery(r)
+	key, err := keyFromURLQuery(r)
 	if err != nil {
 		writeJSON(w, nil, err)
 		return
@@ -103,8 +103,8 @@ func parseQuery(r *http.Request) (url.Values, error) {
 	return q, nil
 }
 
-// keyFromQuery returns the key that is named by the request's "key" and optional "group" parameters.
-func keyFromQuery(r *http.Request) (string, error) {
+// keyFromURLQuery returns the key that is named by the request's "key" and optional "group" parameters.
+func keyFromURLQuery(r *http.Request) (string, error) {
 	q, err := parseQuery(r)
 	if err != nil {
 		return "", err
@@ -115,8 +115,8 @@ func keyFromQuery(r *http.Request) (string, error) {
 	return q.Get("key"), nil
 }
 
-// queryForKey returns the URL query that names key. It is the inverse of keyFromQuery.
-func queryForKey(key string) string {
+// urlQueryForKey returns the URL query that names key. It is the inverse of keyFromURLQuery.
+func urlQueryForKey(key string) string {
 	if group, name, ok := kvstore.SplitKey(key); ok {
 		return url.Values{"group": {string(group)}, "key": {name}}.Encode()
 	}

@@ -88,7 +88,7 @@ func (s *scaler) proposeScaling(ctx context.Context, nodes []nodeLoad, t *loadTr
 		o.Zone = n.Zone
 		plan, err := s.db.Plan(ctx, kvstore.Change{Remove: []string{n.ID}})
 		if err == nil {
-			err = s.checkRemainingCapacity(t, plan)
+			err = s.checkCapacityAfterRemoval(t, plan)
 		}
 		if err != nil {
 			// The node cannot be removed yet. Start a new load average, because old, higher measurements would

@@ -35,12 +35,12 @@ func (p Policy) updateTrend(t *loadTrend, began time.Time, nodes []nodeLoad, rep
 	return t
 }
 
-// checkRemainingCapacity returns an error if the planned removal would push a remaining node's load above its
+// checkCapacityAfterRemoval returns an error if the planned removal would push a remaining node's load above its
 // target range, which would make the cluster grow again.
 //
 // It assumes that a node's load is proportional to its number of partitions. It averages the measurements in t, so
 // that a brief dip in load cannot permit the removal.
-func (p Policy) checkRemainingCapacity(t *loadTrend, plan kvstore.Plan) error {
+func (p Policy) checkCapacityAfterRemoval(t *loadTrend, plan kvstore.Plan) error {
 	for _, f := range p.enabledMetrics() {
 		for _, m := range plan.Members {
 			mean := t.sums[[2]string{f.name, m.ID}] / float64(t.measurements)

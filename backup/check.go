@@ -82,8 +82,8 @@ type Copy struct {
 // The error is nil if all copies are intact and the set is complete. Otherwise it wraps kvstore.ErrDataLoss if
 // there are Gaps, and the errors that Restore would return for the directories. The returned Set is valid even if
 // there is an error.
-func Check(dirs []string, o *Options) (Set, error) {
-	if len(dirs) == 0 {
+func Check(backupDirs []string, o *Options) (Set, error) {
+	if len(backupDirs) == 0 {
 		return Set{}, errs.Invalidf("name at least one directory to check")
 	}
 	o = cmp.Or(o, &Options{})
@@ -93,10 +93,10 @@ func Check(dirs []string, o *Options) (Set, error) {
 	}
 	cold := o.ColdDir
 	if fsys == vfs.OS {
-		dirs = filename.ToPortableAll(dirs)
+		backupDirs = filename.ToPortableNames(backupDirs)
 		cold = filename.ToPortable(cold)
 	}
-	dirs, err := series.ChooseBackups(fsys, dirs, o.Before)
+	backupDirs, err := series.ChooseBackups(fsys, backupDirs, o.Before)
 	if err != nil {
 		return Set{}, err
 	}
@@ -107,7 +107,7 @@ func Check(dirs []string, o *Options) (Set, error) {
 		intact []*store.DirSummary
 		failed []error
 	)
-	for _, dir := range restore.DistinctDirs(dirs) {
+	for _, dir := range restore.DistinctDirs(backupDirs) {
 		c, files, err := store.InspectDir(life, fsys, dir, cold)
 		if err != nil {
 			set.Copies = append(set.Copies, Copy{Dir: dir, Err: err, Files: files})

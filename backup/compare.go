@@ -110,7 +110,7 @@ func (c *archiveComparer) run(ctx context.Context) error {
 		c.Keys++
 		switch {
 		case archivedItemMatchesLive(archived, live):
-		case c.mayHaveChanged(archived) || c.mayHaveChanged(live):
+		case c.mayHaveChangedSinceSnapshot(archived) || c.mayHaveChangedSinceSnapshot(live):
 			c.Changed++
 		default:
 			c.suspects = append(c.suspects, possibleMismatch{key: live.Key})
@@ -143,9 +143,9 @@ func (c *archiveComparer) archiveStatus(ctx context.Context) (_ kvstore.ArchiveS
 // expiryMargin is the clock skew allowed between this machine and the cluster when checking for expiry.
 const expiryMargin = time.Minute
 
-// mayHaveChanged reports whether an item may legitimately differ between the archive and the cluster. That is the
+// mayHaveChangedSinceSnapshot reports whether an item may legitimately differ between the archive and the cluster. That is the
 // case if it was written after the archived snapshot, or if it has expired or is about to.
-func (c *archiveComparer) mayHaveChanged(it kvstore.Item) bool {
+func (c *archiveComparer) mayHaveChangedSinceSnapshot(it kvstore.Item) bool {
 	return it.Modified.After(c.Comparison.At) || (it.Found() && !it.Expires.IsZero() && it.Expires.Before(run.Now().Add(expiryMargin)))
 }
 
@@ -171,9 +171,9 @@ const (
 	liveReadRetryDelay  = 500 * time.Millisecond
 )
 
-// waitToRetry reports whether to retry a read after the given number of consecutive failures. If so, it first
+// sleepIfRetryable reports whether to retry a read after the given number of consecutive failures. If so, it first
 // sleeps for liveReadRetryDelay.
-func waitToRetry(ctx context.Context, err error, failures int) bool {
+func sleepIfRetryable(ctx context.Context, err error, failures int) bool {
 	return kvstore.Retryable(err) && failures < maxLiveReadAttempts && run.Pause(ctx, liveReadRetryDelay) == nil
 }
 
@@ -197,7 +197,7 @@ func (c *archiveComparer) scanCluster(ctx context.Context) iter.Seq2[kvstore.Ite
 			if failed == nil {
 				return
 			}
-			if !waitToRetry(ctx, failed, failures) {
+			if !sleepIfRetryable(ctx, failed, failures) {
 				yield(kvstore.Item{}, failed)
 				return
 			}
@@ -217,7 +217,7 @@ func (c *archiveComparer) readFromCluster(ctx context.Context, keys []string) ([
 	}
 	for failures := 1; ; failures++ {
 		items, err := c.kv.GetMany(ctx, keys, kvstore.Quorum)
-		if !waitToRetry(ctx, err, failures) {
+		if !sleepIfRetryable(ctx, err, failures) {
 			return items, err
 		}
 	}

@@ -102,7 +102,7 @@ func (c *archiveComparer) dropKeysChangedInCluster(ctx context.Context, suspects
 			return nil, err
 		}
 		for i, it := range items {
-			if c.mayHaveChanged(it) {
+			if c.mayHaveChangedSinceSnapshot(it) {
 				c.Changed++
 			} else {
 				left = append(left, possibleMismatch{batch[i].key, it.Version})
@@ -157,7 +157,7 @@ func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []poss
 		wasPurged := live.Version.Equal(kvstore.Version{})
 		wasRewritten := !live.Version.Equal(suspects[i].version) && !wasPurged
 		switch {
-		case c.mayHaveChanged(archived) || c.mayHaveChanged(live) || wasInFlight || wasRewritten:
+		case c.mayHaveChangedSinceSnapshot(archived) || c.mayHaveChangedSinceSnapshot(live) || wasInFlight || wasRewritten:
 			c.Changed++
 		case !archivedItemMatchesLive(archived, live):
 			c.Differing++

@@ -113,7 +113,7 @@ func (u *undoOperation) run(ctx context.Context) ([]Undone, error) {
 	}
 	cluster, err := u.checkArchiveMatchesCluster(ctx, reached)
 	if err == nil {
-		err = u.findLaterDeletes(ctx, before, cluster)
+		err = u.findDeletesAfterUndoPeriod(ctx, before, cluster)
 	}
 	if err != nil {
 		return nil, err
@@ -126,10 +126,10 @@ func (u *undoOperation) run(ctx context.Context) ([]Undone, error) {
 		if len(u.pending) < undoConcurrency {
 			return nil
 		}
-		return u.revertPending(ctx)
+		return u.revertPendingKeys(ctx)
 	})
 	if err == nil {
-		err = u.revertPending(ctx)
+		err = u.revertPendingKeys(ctx)
 	}
 	return u.done, err
 }
@@ -158,9 +158,9 @@ func (u *undoOperation) checkArchiveMatchesCluster(ctx context.Context, reached 
 	return s.Archive.ClusterID, err
 }
 
-// findLaterDeletes records in u.deleted the keys that were deleted after the period being undone. It reads them
+// findDeletesAfterUndoPeriod records in u.deleted the keys that were deleted after the period being undone. It reads them
 // from the archive, because the cluster may already have purged their tombstones.
-func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, cluster string) error {
+func (u *undoOperation) findDeletesAfterUndoPeriod(ctx context.Context, before *Snapshot, cluster string) error {
 	since, err := before.loadView(ctx)
 	if err != nil {
 		return err
@@ -169,7 +169,7 @@ func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, 
 	if err != nil {
 		return err
 	}
-	views, err := catalog.ViewsCoveringWritesSince(since, cluster)
+	views, err := catalog.ViewsOfChangesSince(since, cluster)
 	u.deleted = map[string]time.Time{}
 	for _, v := range views {
 		onwards := u.archive.At(time.Time{})
@@ -232,7 +232,7 @@ func sameValueAndExpiry(a, b kvstore.Item) bool {
 	return bytes.Equal(a.Value, b.Value) && a.Expires.Sub(b.Expires).Abs() < time.Second && countConflictingSiblings(a) == countConflictingSiblings(b)
 }
 
-func (u *undoOperation) revertPending(ctx context.Context) (err error) {
+func (u *undoOperation) revertPendingKeys(ctx context.Context) (err error) {
 	run.ForEachParallel(undoConcurrency, u.pending, func(c *keyChange) { c.Action, c.Why, c.err = u.revert(ctx, c.before, c.after) })
 	for _, c := range u.pending {
 		c.Key = c.after.Key

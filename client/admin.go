@@ -52,7 +52,7 @@ func (c *Client) Explain(ctx context.Context, key string) (kvstore.Explanation, 
 // Plan previews a membership change without applying it. See [kvstore.DB.Plan].
 func (c *Client) Plan(ctx context.Context, change kvstore.Change) (kvstore.Plan, error) {
 	var p wire.Reply
-	q, err := changeRequest(wire.Plan, change)
+	q, err := newMembershipChangeRequest(wire.Plan, change)
 	if err == nil {
 		err = c.do(ctx, "", &q, &p)
 	}
@@ -75,7 +75,7 @@ func (c *Client) Change(ctx context.Context, change kvstore.Change) iter.Seq2[kv
 // Change is like [Client.Change], but is coordinated by this node.
 func (n Node) Change(ctx context.Context, change kvstore.Change) iter.Seq2[kvstore.Progress, error] {
 	return func(yield func(kvstore.Progress, error) bool) {
-		q, err := changeRequest(wire.Change, change)
+		q, err := newMembershipChangeRequest(wire.Change, change)
 		if err == nil && change.KeepReplicas {
 			err = n.checkSupportsKeepReplicas(ctx)
 		}
@@ -140,7 +140,7 @@ func (c *Client) anyNodeExcept(leaving ...string) Node {
 	return c.Node("")
 }
 
-func changeRequest(op wire.Op, change kvstore.Change) (wire.Request, error) {
+func newMembershipChangeRequest(op wire.Op, change kvstore.Change) (wire.Request, error) {
 	body, err := json.Marshal(change)
 	if err != nil {
 		err = errs.Invalidf("the change: %v", err)

@@ -63,21 +63,21 @@ type writeBundlingState struct {
 	strongKeys recentKeys
 }
 
-// mayBeBelowQuorum reports whether consistency level l may need fewer replicas than a majority.
+// mayBeWeakerThanQuorum reports whether consistency level l may need fewer replicas than a majority.
 //
 // It assumes that Default means Quorum. That is safe, because a node with another default tells clients not to
 // bundle writes through it (see wire.ClusterLayout.Bundles).
-func mayBeBelowQuorum(l coord.Level) bool {
+func mayBeWeakerThanQuorum(l coord.Level) bool {
 	return l != coord.Default && l != coord.Quorum && l != coord.All && l != coord.Strong
 }
 
-// disableIfBelowQuorum turns bundling off if q's consistency level may be weaker than Quorum. Such requests rely on
+// disableIfWeakConsistency turns bundling off if q's consistency level may be weaker than Quorum. Such requests rely on
 // each key always going to the same replica. A weak write turns bundling off briefly, to let the write reach all
 // replicas. A weak read turns it off for good.
-func (b *writeBundlingState) disableIfBelowQuorum(q *wire.Request) {
-	isWeak := mayBeBelowQuorum(q.Level)
+func (b *writeBundlingState) disableIfWeakConsistency(q *wire.Request) {
+	isWeak := mayBeWeakerThanQuorum(q.Level)
 	for i := range q.Entries {
-		isWeak = isWeak || mayBeBelowQuorum(q.Entries[i].Level)
+		isWeak = isWeak || mayBeWeakerThanQuorum(q.Entries[i].Level)
 	}
 	switch {
 	case !isWeak || b.weakReads.Load():
@@ -99,7 +99,7 @@ func (b *writeBundlingState) isAllowed() bool {
 // Other writes go to the key's first replica. This lets conditional writes queue there instead of competing. It
 // also keeps writes at weaker consistency levels in order.
 func canAnyOwnerCoordinate(e *wire.RequestEntry) bool {
-	if e.NeedsExtendedEncoding() || e.Replaces || e.Sloppy {
+	if e.HasConditionOrKeepTTL() || e.Replaces || e.Sloppy {
 		return false
 	}
 	return e.Level == coord.Default || e.Level == coord.Quorum
@@ -109,7 +109,7 @@ func canAnyOwnerCoordinate(e *wire.RequestEntry) bool {
 // consistency levels weaker than Quorum must keep to the key's first owner, where it is most likely to see its own
 // writes.
 func (c *Client) mayChooseAnyReplica() bool {
-	return !mayBeBelowQuorum(coord.Level(c.opts.Read)) && c.bundling.isAllowed()
+	return !mayBeWeakerThanQuorum(coord.Level(c.opts.Read)) && c.bundling.isAllowed()
 }
 
 // mayChooseAnyReplicaForBatch reports whether each entry of a batch may be sent to any of its owners.
@@ -132,8 +132,8 @@ type nodeSubBatch struct {
 	member int32 // the node's index in the ring
 }
 
-// findSubBatchAtOwner returns the index of the first sub-batch whose node owns the key with the given hash.
-func (t *routingTable) findSubBatchAtOwner(subBatches []nodeSubBatch, keyHash uint64) (index int, ok bool) {
+// findSubBatchForKey returns the index of the first sub-batch whose node owns the key with the given hash.
+func (t *routingTable) findSubBatchForKey(subBatches []nodeSubBatch, keyHash uint64) (index int, ok bool) {
 	for _, b := range subBatches {
 		if slices.Contains(t.ring.Owners(t.ring.Partition(keyHash)), b.member) {
 			return b.index, true

@@ -14,7 +14,7 @@ func TestOlderNodeGetsOnlyTheReadsThatItRunsConcurrently(t *testing.T) {
 	reads := map[string]int{}
 	for range 20 {
 		r := choosePreferredReplica([]*route{older, newer}, []int32{0, 1}, func(int32) bool { return true })
-		r.health.bundleWeight.Add(r.shortReadWeight())
+		r.health.bundleWeight.Add(r.bundleWeightOfMultiKeyRead())
 		reads[r.Node]++
 	}
 	require.Equal(t, map[string]int{"older": 4, "newer": 16}, reads)

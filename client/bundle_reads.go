@@ -12,9 +12,9 @@ import (
 // shortReadsOfOlderNodes is how many multi-key reads a node up to version 0.6.0 runs concurrently for one connection.
 const shortReadsOfOlderNodes = 4
 
-// shortReadWeight returns the weight of a multi-key read in a bundle. A bundle is full with as many reads as the node
+// bundleWeightOfMultiKeyRead returns the weight of a multi-key read in a bundle. A bundle is full with as many reads as the node
 // runs concurrently, because further reads would wait there while other nodes are idle.
-func (r *route) shortReadWeight() int32 {
+func (r *route) bundleWeightOfMultiKeyRead() int32 {
 	return max(maxBundleWeight/cmp.Or(r.ShortReads, shortReadsOfOlderNodes), 1)
 }
 
@@ -29,7 +29,7 @@ func (t *task) runBundledRead(token uint64, attempt func(*route) error) error {
 		t.token = token
 	}
 	return t.runWithRetries(func(r *route) error {
-		weight := r.shortReadWeight()
+		weight := r.bundleWeightOfMultiKeyRead()
 		r.health.bundleWeight.Add(weight)
 		defer r.health.bundleWeight.Add(-weight)
 		return attempt(r)

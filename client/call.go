@@ -51,7 +51,7 @@ func decodeReplyOrError(reply []byte, err error) (a replyOrError) {
 type call struct {
 	slot *run.PoolSlot[call]
 	wake run.Signal
-	// wakeAt is when the slowCallSweeper should wake the goroutine that waits for this call, or 0 for never.
+	// wakeAt is when the overdueCallNotifier should wake the goroutine that waits for this call, or 0 for never.
 	wakeAt  atomic.Int64
 	message []byte
 	routes  [2]*route
@@ -91,9 +91,9 @@ func (k *call) Complete(tag uint64, reply []byte, err error) {
 	}
 }
 
-// send sends the original request (i = 0) or its hedged copy (i = 1). If it returns an error, nothing was sent and
-// the transport will not call Complete.
-func (k *call) send(copyIndex uint64, r *route, op wire.Op, deadline time.Time) error {
+// sendOriginalOrHedge sends the original request (copyIndex = 0) or its hedged copy (copyIndex = 1). If it returns an
+// error, nothing was sent and the transport will not call Complete.
+func (k *call) sendOriginalOrHedge(copyIndex uint64, r *route, op wire.Op, deadline time.Time) error {
 	k.routes[copyIndex] = r
 	k.sentAt[copyIndex] = monotonicNow()
 	r.health.lastSentAt.Store(int64(k.sentAt[copyIndex]))
@@ -137,12 +137,12 @@ func (c *Client) recycleCall(k *call) {
 // sendAndReceive sends q over r and stores the reply in p. It returns the error in the reply, or the reason why no reply
 // arrived.
 func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
-	if !r.Watches && (q.Level == coord.Strong || q.NeedsExtendedEncoding()) {
+	if !r.Watches && (q.Level == coord.Strong || q.HasConditionOrKeepTTL()) {
 		// Only nodes of version 0.2.0 or older lack watches. Such a node would reject this request as malformed.
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older",
 			errs.NotReady, r.Node)
 	}
-	t.client.bundling.disableIfBelowQuorum(q)
+	t.client.bundling.disableIfWeakConsistency(q)
 	if !q.Op.IsWrite() {
 		return t.roundTrip(r, q, p)
 	}
@@ -174,7 +174,7 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	}
 	defer t.client.recycleCall(k)
 	k.message = q.Append(k.message[:0])
-	if err := t.send(k, r, q.Op); err != nil {
+	if err := t.sendRetryingWhileBusy(k, r, q.Op); err != nil {
 		return t.noReplyError(r, err, false)
 	}
 	// An update takes two requests: wire.Update only reads the key, and wire.Next writes the new value. wire.Stop
@@ -201,11 +201,11 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	return errorFromWire(t.key, p.Err)
 }
 
-// send sends the request, retrying while the connection is busy and the node is still responsive.
-func (t *task) send(k *call, r *route, op wire.Op) error {
+// sendRetryingWhileBusy sends the request, retrying while the connection is busy and the node is still responsive.
+func (t *task) sendRetryingWhileBusy(k *call, r *route, op wire.Op) error {
 	k.addPendingReply()
 	for pause := time.Millisecond; ; pause = min(2*pause, minRedialBackoff) {
-		err := k.send(0, r, op, t.deadline)
+		err := k.sendOriginalOrHedge(0, r, op, t.deadline)
 		if !errors.Is(err, transport.ErrBusy) || monotonicNow()-monotonicTime(r.health.lastReplyAt.Load()) > heartbeatTimeout {
 			return err
 		}
@@ -238,7 +238,7 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 		}
 		if k.isDone() {
 			return nil
-		} else if err := run.ContextErr(t.ctx); err != nil {
+		} else if err := run.TranslateContextErr(t.ctx); err != nil {
 			return err
 		}
 		now := monotonicNow()
@@ -256,14 +256,14 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 		if table.ready && now-monotonicTime(r.health.lastReplyAt.Load()) > heartbeatTimeout && table.routeTo(r.Node) == nil {
 			return errUnresponsive
 		} else if op == wire.Get || (op == wire.GetMany && r.health.unresponsive.Load()) {
-			t.hedge(k, op, table, now)
+			t.sendHedgedRead(k, op, table, now)
 		}
 	}
 }
 
-// hedge sends a copy of a slow read to a second node, if a healthy node exists and the hedge budget allows it. If
+// sendHedgedRead sends a copy of a slow read to a second node, if a healthy node exists and the hedge budget allows it. If
 // the first node is unresponsive, the read has effectively failed, so the retry budget may be used too.
-func (t *task) hedge(k *call, op wire.Op, table *routingTable, now monotonicTime) {
+func (t *task) sendHedgedRead(k *call, op wire.Op, table *routingTable, now monotonicTime) {
 	w := t.routeCriteria
 	w.avoid = append(slices.Clip(w.avoid), k.routes[0].Node)
 	r, cost := table.chooseRoute(&w, now)
@@ -278,20 +278,20 @@ func (t *task) hedge(k *call, op wire.Op, table *routingTable, now monotonicTime
 		return
 	}
 	k.addPendingReply()
-	if err := k.send(1, r, op, t.deadline); err != nil {
+	if err := k.sendOriginalOrHedge(1, r, op, t.deadline); err != nil {
 		k.Complete(k.mu.generation<<1|1, nil, err)
 	}
 }
 
-// A slowCallSweeper periodically wakes the goroutines whose replies are overdue, so that they can hedge or give up.
+// An overdueCallNotifier periodically wakes the goroutines whose replies are overdue, so that they can hedge or give up.
 // This saves a timer per call.
-type slowCallSweeper struct {
+type overdueCallNotifier struct {
 	// asleep is set while no calls are in flight.
 	asleep atomic.Bool
 	alarm  run.Signal
 }
 
-func (s *slowCallSweeper) wake() {
+func (s *overdueCallNotifier) wake() {
 	if s.asleep.Load() && s.asleep.CompareAndSwap(true, false) {
 		s.alarm.Set()
 	}

@@ -41,12 +41,12 @@ type Client struct {
 	life          *run.Lifecycle
 	members       *memberTracker
 	calls         *run.Pool[call]
-	sweeper       slowCallSweeper
+	sweeper       overdueCallNotifier
 	updateLimiter *updateLimiter
 	close         func() error
 
 	subscriptions subscriptions
-	recording     recordingTransport // nil except in tests
+	recording     callRecordingTransport // nil except in tests
 
 	retries, hedges retryBudget
 	bundling        writeBundlingState
@@ -76,10 +76,10 @@ func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
 	}
 	c := &Client{opts: o.withDefaults(), calls: run.NewPool(maxCalls, newCall), updateLimiter: newUpdateLimiter()}
 	c.life = run.NewLifecycle(run.Settings{MaxRequest: c.opts.Timeout})
-	c.close = sync.OnceValue(c.shutDown)
+	c.close = sync.OnceValue(c.drainCallsAndClose)
 	c.members = newMemberTracker(c.life, &c.opts, seeds, c.jitter)
 	c.sweeper.alarm = run.NewSignal()
-	c.recording, _ = c.opts.Transport.(recordingTransport)
+	c.recording, _ = c.opts.Transport.(callRecordingTransport)
 	c.random.Store(run.NewRand(o.Seed, "client", 0).Uint64())
 	c.retries.init(callsPerRetry, initialRetries)
 	c.hedges.init(callsPerHedge, 0)
@@ -165,7 +165,7 @@ func (c *Client) Ready(ctx context.Context) error {
 // be called more than once, and from an Update function or a loop over Scan or Watch.
 func (c *Client) Close() error { return c.close() }
 
-func (c *Client) shutDown() (err error) {
+func (c *Client) drainCallsAndClose() (err error) {
 	c.life.Calls.RefuseNewCalls()
 	<-c.life.Calls.Drained
 	c.life.Stop()

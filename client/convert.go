@@ -14,9 +14,9 @@ import (
 
 // This file converts between the public types and the wire types.
 
-// newEntry builds the wire entry for one key, using the given consistency level unless the call's options specify
+// newRequestEntry builds the wire entry for one key, using the given consistency level unless the call's options specify
 // one. It checks only the absolute size limits, because each node enforces its configured limits.
-func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consistency) (wire.RequestEntry, error) {
+func newRequestEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consistency) (wire.RequestEntry, error) {
 	e := wire.RequestEntry{
 		Key:     key,
 		Value:   value,
@@ -73,7 +73,7 @@ func newRequest[Option any](op wire.Op, key string, value []byte, opts []Option,
 	call, err := kvstore.CallOf(opts)
 	q.Op = op
 	if err == nil {
-		q.RequestEntry, err = newEntry(key, value, &call, level)
+		q.RequestEntry, err = newRequestEntry(key, value, &call, level)
 	}
 	return q, err
 }

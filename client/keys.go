@@ -17,7 +17,7 @@ import (
 
 // Get returns the key's value, or kvstore.ErrNotFound. See [kvstore.DB.Get].
 func (c *Client) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
-	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
+	if r, _ := c.callRecordersForTests(ctx); r != nil {
 		return r.Get(ctx, key, slices.Clone(opts)...)
 	}
 	var p wire.Reply
@@ -33,7 +33,7 @@ func (c *Client) Get(ctx context.Context, key string, opts ...kvstore.GetOption)
 
 // Put stores value under key. See [kvstore.DB.Put].
 func (c *Client) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
-	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
+	if r, _ := c.callRecordersForTests(ctx); r != nil {
 		return r.Put(ctx, key, value, slices.Clone(opts)...)
 	}
 	var p wire.Reply
@@ -46,7 +46,7 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, opts ...kvst
 
 // Delete removes the key's value. See [kvstore.DB.Delete].
 func (c *Client) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
-	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
+	if r, _ := c.callRecordersForTests(ctx); r != nil {
 		return r.Delete(ctx, key, slices.Clone(opts)...)
 	}
 	q, err := newRequest(wire.Write, key, nil, opts, c.opts.Write)
@@ -59,7 +59,7 @@ func (c *Client) Delete(ctx context.Context, key string, opts ...kvstore.DeleteO
 
 // Touch makes the key's value expire ttl from now. See [kvstore.DB.Touch].
 func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration) error {
-	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
+	if r, _ := c.callRecordersForTests(ctx); r != nil {
 		return r.(kvstore.Toucher).Touch(ctx, key, ttl)
 	}
 	q, err := newRequest(wire.Write, key, nil, []kvstore.PutOption{kvstore.TTL(ttl)}, kvstore.Strong)
@@ -86,7 +86,7 @@ func (c *Client) write(ctx context.Context, op string, q *wire.Request, p *wire.
 
 // Mutate changes the counter, set or map at key. See [kvstore.DB.Mutate].
 func (c *Client) Mutate(ctx context.Context, key string, m crdt.Mutation, level kvstore.Consistency) error {
-	if _, r := c.kvtestRecordingWrappers(ctx); r != nil {
+	if _, r := c.callRecordersForTests(ctx); r != nil {
 		return r.Mutate(ctx, key, m, level)
 	}
 	return c.mutate(ctx, key, "", &m, level, &wire.Reply{})
@@ -94,7 +94,7 @@ func (c *Client) Mutate(ctx context.Context, key string, m crdt.Mutation, level 
 
 // MutateAndGet is like Mutate, but also returns the resulting value. See [kvstore.DB.MutateAndGet].
 func (c *Client) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, level kvstore.Consistency) (kvstore.Item, error) {
-	if _, r := c.kvtestRecordingWrappers(ctx); r != nil {
+	if _, r := c.callRecordersForTests(ctx); r != nil {
 		return r.(kvstore.MutateGetter).MutateAndGet(ctx, key, m, level)
 	}
 	var p wire.Reply
@@ -111,7 +111,7 @@ func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutatio
 	if err := m.Check(); err != nil {
 		return errs.Invalidf("%v", err)
 	}
-	e, err := newEntry(key, m.Append([]byte(prefix)), &kvstore.Call{Level: level}, downgradeStrongToQuorum(c.opts.Write))
+	e, err := newRequestEntry(key, m.Append([]byte(prefix)), &kvstore.Call{Level: level}, downgradeStrongToQuorum(c.opts.Write))
 	if err != nil {
 		return err
 	}
@@ -135,21 +135,23 @@ func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutatio
 func (c *Client) Counter(key string) kvstore.Counter { return kvstore.MergeableBy(c).Counter(key) }
 
 // Set returns the set at key.
-func (c *Client) Set(key string) kvstore.Set { return kvstore.MergeableBy(setSearcher{c, c}).Set(key) }
+func (c *Client) Set(key string) kvstore.Set {
+	return kvstore.MergeableBy(remoteSetBackend{c, c}).Set(key)
+}
 
-// A setSearcher is the backend of the client's sets. It lets Set.Contains run on a node.
-type setSearcher struct {
+// A remoteSetBackend is the backend of the client's sets. It lets Set.Contains run on a node.
+type remoteSetBackend struct {
 	kvstore.MutateGetter
 	client *Client
 }
 
 // SearchSet asks a node whether the set at key contains element. If the result is wire.NotSearched, the returned
 // item holds the whole set for the caller to search.
-func (s setSearcher) SearchSet(
+func (s remoteSetBackend) SearchSet(
 	ctx context.Context, key, element string, opts []kvstore.GetOption,
 ) (kvstore.Item, wire.SetContainsResult, error) {
 	c := s.client
-	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
+	if r, _ := c.callRecordersForTests(ctx); r != nil {
 		// Package kvtest is recording this client's calls, and needs the full value of every read. Fetch the whole
 		// set.
 		it, err := r.Get(ctx, key, opts...)
@@ -166,17 +168,17 @@ func (s setSearcher) SearchSet(
 // Map returns the map at key.
 func (c *Client) Map(key string) kvstore.Map { return kvstore.MergeableBy(c).Map(key) }
 
-// A recordingTransport is a Transport that intercepts the client's calls, as kvtest does to record histories.
+// A callRecordingTransport is a Transport that intercepts the client's calls, as kvtest does to record histories.
 // Recorders returns the wrappers through which to make a call, or nil to make it directly.
-type recordingTransport interface {
+type callRecordingTransport interface {
 	Recorders(ctx context.Context, c *Client) (kvstore.KV, kvstore.Mutator)
 }
 
-// kvtestRecordingWrappers returns the wrappers with which kvtest records this client's calls. Outside tests it returns nil.
+// callRecordersForTests returns the wrappers with which kvtest records this client's calls. Outside tests it returns nil.
 //
 // Callers pass the wrappers a clone of their options slice. Passing the original would make it escape to the heap,
 // which would cost an allocation in production too.
-func (c *Client) kvtestRecordingWrappers(ctx context.Context) (kvstore.KV, kvstore.Mutator) {
+func (c *Client) callRecordersForTests(ctx context.Context) (kvstore.KV, kvstore.Mutator) {
 	if c.recording == nil {
 		return nil, nil
 	}

@@ -45,7 +45,7 @@ type link struct {
 func (l *link) reconnectLoop() {
 	for pause, wanted := minRedialBackoff, true; wanted; pause = min(2*pause, maxRedialBackoff) {
 		peer := l.lanes[l.lane].Peer(l.addr)
-		err := l.pollLayout(peer)
+		err := l.pollClusterLayout(peer)
 		if l.route != nil {
 			pause = minRedialBackoff
 			l.route.health.unresponsive.Store(true)
@@ -71,8 +71,8 @@ func (l *link) reconnectLoop() {
 	}
 }
 
-// pollLayout long-polls the node for changes to the cluster layout and applies them, until a request fails.
-func (l *link) pollLayout(peer *transport.Peer) error {
+// pollClusterLayout long-polls the node for changes to the cluster layout and applies them, until a request fails.
+func (l *link) pollClusterLayout(peer *transport.Peer) error {
 	for q := (wire.Request{Op: wire.AwaitLayout}); ; {
 		q.Value, _ = json.Marshal(wire.LayoutRequest{Epoch: l.table.Load().epoch}) // Encoding this struct cannot fail.
 		var a replyOrError

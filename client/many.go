@@ -21,7 +21,7 @@ const maxParallelSubBatches = 32
 
 // GetMany reads several keys, with at most one request to each of their owners. See [kvstore.DB.GetMany].
 func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
-	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
+	if r, _ := c.callRecordersForTests(ctx); r != nil {
 		return r.GetMany(ctx, slices.Clone(keys), slices.Clone(opts)...)
 	}
 	if len(keys) > kvstore.MaxBatch {
@@ -48,7 +48,7 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 // Apply carries out a batch, with at most one request to each owner of its keys. It
 // is not atomic. See [kvstore.DB.Apply].
 func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvstore.BatchOption) error {
-	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
+	if r, _ := c.callRecordersForTests(ctx); r != nil {
 		return r.Apply(ctx, writes, slices.Clone(opts)...)
 	}
 	if writes == nil {
@@ -68,7 +68,7 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 	defer b.free()
 	keys := make([]string, 0, writes.Len())
 	for w, bad := range writes.Writes() {
-		e, err := newEntry(w.Key, w.Value, &w.Call, level)
+		e, err := newRequestEntry(w.Key, w.Value, &w.Call, level)
 		e.Delete = w.Value == nil
 		keys = append(keys, w.Key)
 		b.add(e, cmp.Or(err, bad))
@@ -157,7 +157,7 @@ func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches []
 		w := routeCriteria{token: ring.Token(key), local: local}
 		n, known := byKey[key]
 		if !known {
-			n, known = t.findSubBatchAtOwner(bundles, w.token)
+			n, known = t.findSubBatchForKey(bundles, w.token)
 		}
 		if !known {
 			r, cost := t.chooseRoute(&w, now)

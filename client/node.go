@@ -114,7 +114,7 @@ func (n Node) prepareCall(ctx context.Context) (t task, r *route, err error) {
 		return t, nil, errs.Invalidf("%q is no member of the cluster; {Status|'kvctl status'} lists them", n.id)
 	}
 	return t, nil, last.newUnreachableError(fmt.Sprintf("node %q does not answer; if it runs, give an address of it as %s",
-		n.id, wording.Of("{a seed|--addr}")), run.ContextErr(ctx))
+		n.id, wording.Of("{a seed|--addr}")), run.TranslateContextErr(ctx))
 }
 
 // runToCompletion runs a long operation that reports no progress.

@@ -158,9 +158,9 @@ func (t *task) awaitRoute() (*route, error) {
 		case r != nil && t.ctx.Err() == nil:
 			return r, nil
 		case t.local:
-			return nil, last.newUnreachableError("no node of the client's data centre answers", run.ContextErr(t.ctx))
+			return nil, last.newUnreachableError("no node of the client's data centre answers", run.TranslateContextErr(t.ctx))
 		default:
-			return nil, last.newUnreachableError("no node answers", run.ContextErr(t.ctx))
+			return nil, last.newUnreachableError("no node answers", run.TranslateContextErr(t.ctx))
 		}
 	}
 }

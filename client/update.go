@@ -20,7 +20,7 @@ import (
 func (c *Client) Update(
 	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
 ) (kvstore.Item, error) {
-	if r, _ := c.kvtestRecordingWrappers(ctx); r != nil {
+	if r, _ := c.callRecordersForTests(ctx); r != nil {
 		return r.Update(ctx, key, fn, slices.Clone(opts)...)
 	}
 	u := updateTask{fn: fn, stopwatch: coord.StartUpdateFuncTimer()}
@@ -36,7 +36,7 @@ func (c *Client) Update(
 		err = u.runWithRetries(u.attempt)
 	}
 	if err != nil {
-		return kvstore.Item{Key: key}, u.annotateErrorIfFuncWasSlow(err)
+		return kvstore.Item{Key: key}, u.annotateErrorIfCallbackSlow(err)
 	}
 	return u.item, u.aborted
 }
@@ -53,10 +53,10 @@ type updateTask struct {
 	stopwatch coord.UpdateFuncTimer
 }
 
-// annotateErrorIfFuncWasSlow adds an explanation to a QuorumError if the user's Update function took most of the
+// annotateErrorIfCallbackSlow adds an explanation to a QuorumError if the user's Update function took most of the
 // call's time. The error need not be a timeout: the node gives up slightly before the client's deadline, so the
 // client may get another error first.
-func (u *updateTask) annotateErrorIfFuncWasSlow(err error) error {
+func (u *updateTask) annotateErrorIfCallbackSlow(err error) error {
 	q, ok := err.(*kvstore.QuorumError)
 	slow := u.stopwatch.ErrorIfFunctionWasSlow(u.deadline)
 	if !ok || slow == nil {
@@ -108,7 +108,7 @@ func (u *updateTask) attempt(r *route) error {
 		}
 		funcErr = cmp.Or(funcErr, checkValueSize(value))
 		if funcErr != nil {
-			err = u.reportFuncError(r, funcErr, sentValue, &p)
+			err = u.reportCallbackErrorToNode(r, funcErr, sentValue, &p)
 			continue
 		}
 		// KeepTTL is set on a delete only to make nodes of version 0.2.0 reject the request. They would otherwise
@@ -116,7 +116,7 @@ func (u *updateTask) attempt(r *route) error {
 		next.Value = value
 		next.Delete = deletes
 		next.KeepTTL = deletes
-		if err := run.ContextErr(u.ctx); err != nil {
+		if err := run.TranslateContextErr(u.ctx); err != nil {
 			return u.noReplyError(r, err, sentValue)
 		}
 		if err = u.sendAndReceive(r, &next, &p); err != nil && sentValue && p.Number != next.Number {
@@ -135,10 +135,10 @@ func (u *updateTask) attempt(r *route) error {
 	return err
 }
 
-// reportFuncError tells the node that the Update function returned an error. An uncommitted input value may have
+// reportCallbackErrorToNode tells the node that the Update function returned an error. An uncommitted input value may have
 // caused the error, so the node aborts the Update only if the function saw the key's current value. Otherwise, its
 // reply in p asks the client to run the function again.
-func (u *updateTask) reportFuncError(r *route, reason error, sentValue bool, p *wire.Reply) error {
+func (u *updateTask) reportCallbackErrorToNode(r *route, reason error, sentValue bool, p *wire.Reply) error {
 	q := wire.Request{Op: wire.Stop, Number: u.firstRequest.Number}
 	// Ask the node to verify that the Update function saw the current value. Nodes up to version 0.2.0 reject this
 	// flag. They also lack watches, so r.Watches serves as the version check.

@@ -181,7 +181,7 @@ func (w *watcher) watchAtNode(r *route) error {
 		n.Whole = n.Whole && !streamsSnapshot
 		streamsSnapshot = streamsSnapshot && !n.CaughtUp
 		if !n.Whole || !n.More {
-			if err := w.yieldEvents(w.applyUpdate(&n, states, began)); err != nil {
+			if err := w.yieldEvents(w.handleUpdateFromNode(&n, states, began)); err != nil {
 				return err
 			}
 			states = nil
@@ -191,7 +191,7 @@ func (w *watcher) watchAtNode(r *route) error {
 			// watch Stale.
 			w.unconfirmedSince = run.Now()
 		}
-		if n.Stale && w.hasOtherNode(r) {
+		if n.Stale && w.hasFailoverNode(r) {
 			w.markUnconfirmed(run.Now())
 			return nil
 		}
@@ -213,8 +213,8 @@ func appendKeyStates(all []*watch.KeyState[*wire.Item], received []wire.WatchedK
 	return all
 }
 
-// hasOtherNode reports whether a node other than r's could serve the watch.
-func (w *watcher) hasOtherNode(r *route) bool {
+// hasFailoverNode reports whether a node other than r's could serve the watch.
+func (w *watcher) hasFailoverNode(r *route) bool {
 	return slices.ContainsFunc(w.client.members.table.Load().routes, func(other *route) bool {
 		return other.Node != r.Node && other.Watches && other.Ready && (other.near || !w.local)
 	})
@@ -226,9 +226,9 @@ func (w *watcher) markUnconfirmed(since time.Time) {
 	}
 }
 
-// applyUpdate records an update from the node, and returns what to report to the caller of Watch. Repeated CaughtUp
+// handleUpdateFromNode records an update from the node, and returns what to report to the caller of Watch. Repeated CaughtUp
 // events are dropped unless the caller asked for heartbeats.
-func (w *watcher) applyUpdate(update *watchUpdate, states []*watch.KeyState[*wire.Item], began time.Time) watch.Update[*wire.Item] {
+func (w *watcher) handleUpdateFromNode(update *watchUpdate, states []*watch.KeyState[*wire.Item], began time.Time) watch.Update[*wire.Item] {
 	report := watch.Update[*wire.Item]{States: slices.Values(states), Whole: update.Whole}
 	if update.CaughtUp {
 		// Advance asOf, the time up to which the watch has seen all changes. It is at least the start of the watch.
@@ -289,7 +289,7 @@ func (w *watcher) awaitUpdate(
 		if w.client.life.Stopped() {
 			return n, false, errs.Closed
 		}
-		if err := run.ContextErr(w.ctx); err != nil {
+		if err := run.TranslateContextErr(w.ctx); err != nil {
 			return n, false, err
 		}
 		var overdue <-chan time.Time

@@ -30,20 +30,20 @@ const (
 // When an actor will never write again, a live actor may add the old total to its own (State.TakeOver). Merging
 // then removes the old total from the other replicas.
 type counter struct {
-	totals   []actorTotal
+	totals   []actorIncrementSum
 	requests []incrementWithID
 }
 
-// An actorTotal is the sum of one actor's increments.
-type actorTotal struct {
+// An actorIncrementSum is the sum of one actor's increments.
+type actorIncrementSum struct {
 	dot vclock.Dot
 	n   int64
 }
 
-func (t actorTotal) itemDot() vclock.Dot      { return t.dot }
-func (t actorTotal) compare(u actorTotal) int { return cmp.Compare(t.n, u.n) }
+func (t actorIncrementSum) itemDot() vclock.Dot             { return t.dot }
+func (t actorIncrementSum) compare(u actorIncrementSum) int { return cmp.Compare(t.n, u.n) }
 
-// A incrementWithID records an increment with a request ID, so that a retry can be detected.
+// An incrementWithID records an increment with a request ID, so that a retry can be detected.
 type incrementWithID struct {
 	dot   vclock.Dot
 	id    string
@@ -64,7 +64,7 @@ func mergeCounters(a counter, seenA causalContext, b counter, seenB causalContex
 	totals := mergeItems(a.totals, seenA, b.totals, seenB)
 	requests, droppedA, droppedB := mergeByDots(a.requests, seenA, b.requests, seenB)
 	prevails := func(one, other counter) bool {
-		return slices.ContainsFunc(totals, func(t actorTotal) bool {
+		return slices.ContainsFunc(totals, func(t actorIncrementSum) bool {
 			return t.dot.Strong() && slices.Contains(one.totals, t) && !slices.Contains(other.totals, t)
 		})
 	}
@@ -141,7 +141,7 @@ func (c *counter) findDuplicates() (found []duplicateRequest) {
 // of d's actor, unless that would overflow.
 func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded func(vclock.Dot) bool) (counter, error) {
 	var own int128
-	var totals []actorTotal
+	var totals []actorIncrementSum
 	for _, t := range c.totals {
 		if t.dot.Actor == d.Actor || (actorEnded != nil && actorEnded(t.dot)) {
 			own.add(t.n)
@@ -170,14 +170,14 @@ func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded fun
 		}
 	}
 	n, err := own.int64()
-	next := counter{insertByDot(totals, actorTotal{d, n}), requests}
+	next := counter{insertByDot(totals, actorIncrementSum{d, n}), requests}
 	switch {
 	case err != nil && actorEnded != nil:
 		return c.add(d, delta, requestID, nil)
 	case err != nil && known:
-		next = c.addInSeparateTotal(d, 0, "")
+		next = c.addAvoidingOverflow(d, 0, "")
 	case err != nil:
-		next = c.addInSeparateTotal(d, delta, requestID)
+		next = c.addAvoidingOverflow(d, delta, requestID)
 	}
 	if len(duplicates) > 0 {
 		// Refresh the list of requests that were counted twice, because the loop above may have corrected some.
@@ -190,12 +190,12 @@ func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded fun
 	return next.dropOldestRequestIDs(duplicates), nil
 }
 
-// addInSeparateTotal starts another running total for d's actor, because adding delta to the existing total would
+// addAvoidingOverflow starts another running total for d's actor, because adding delta to the existing total would
 // overflow. The counter as a whole may still fit in an int64, if other totals have the opposite sign.
 //
 // Unlike add, it does not correct the totals for requests that were counted twice. Reads still subtract those
 // duplicates.
-func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, requestID string) counter {
+func (c counter) addAvoidingOverflow(d vclock.Dot, delta int64, requestID string) counter {
 	next := counter{requests: c.requests}
 	n := delta
 	for _, t := range c.totals {
@@ -206,7 +206,7 @@ func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, requestID string)
 			n = sum
 		}
 	}
-	next.totals = insertByDot(next.totals, actorTotal{d, n})
+	next.totals = insertByDot(next.totals, actorIncrementSum{d, n})
 	if requestID != "" {
 		next.requests = insertByDot(next.requests, incrementWithID{d, requestID, delta})
 	}
@@ -214,8 +214,8 @@ func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, requestID string)
 }
 
 // hasTotalForActor reports whether totals has an entry for the given actor.
-func hasTotalForActor(totals []actorTotal, actor uint64) bool {
-	return slices.ContainsFunc(totals, func(t actorTotal) bool { return t.dot.Actor == actor })
+func hasTotalForActor(totals []actorIncrementSum, actor uint64) bool {
+	return slices.ContainsFunc(totals, func(t actorIncrementSum) bool { return t.dot.Actor == actor })
 }
 
 // dropOldestRequestIDs drops the oldest request IDs beyond MaxRequests. It keeps the IDs that were counted more

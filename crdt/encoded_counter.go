@@ -36,14 +36,14 @@ func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 	c.start = r.off
 	var previous vclock.Dot
 	for i := range c.requests {
-		d, _, _ := r.readRememberedIncrement()
+		d, _, _ := r.readIncrementWithID()
 		if i > 0 && !previous.Less(d) {
 			r.fail("dots out of order")
 		}
 		previous = d
 	}
-	r.checkActorsMatchContent(context)
-	if r.finish() != nil {
+	r.validateHeaderActors(context)
+	if r.checkFullyDecoded() != nil {
 		return EncodedCounter{}, false
 	}
 	return c, true
@@ -58,19 +58,19 @@ func (c EncodedCounter) See(historyToAdd vclock.History) EncodedCounter {
 	return c
 }
 
-// AppendApplied applies the mutation m, whose unique ID is d, and appends the encoded result to dst. The counter
-// must come from ParseCounter.
+// AppendApplied applies the mutation m, whose unique ID is mutationID, and appends the encoded result to dst. The
+// counter must come from ParseCounter.
 //
 // A counter keeps one total per writer. If actorEnded reports that a writer will never write again, its total may
-// be moved into the total of d's writer. See [State.TakeOver] for the errors and panics.
-func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) ([]byte, error) {
-	if err := checkApplyPreconditions(CounterKind, c.context, &m, d); err != nil {
+// be moved into the total of mutationID's writer. See [State.TakeOver] for the errors and panics.
+func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, mutationID vclock.Dot, actorEnded func(vclock.Dot) bool) ([]byte, error) {
+	if err := checkApplyPreconditions(CounterKind, c.context, &m, mutationID); err != nil {
 		return nil, err
 	}
-	if b, ok := c.applyWithoutDecoding(dst, m.Delta, m.Request, d); ok {
+	if b, ok := c.applyWithoutDecoding(dst, m.Delta, m.Request, mutationID); ok {
 		return b, nil
 	}
-	return applyByDecoding(dst, c.b, c.context, m, d, actorEnded)
+	return decodeMutateAndEncode(dst, c.b, c.context, m, mutationID, actorEnded)
 }
 
 // applyWithoutDecoding increments the counter by copying its encoding, replacing the total and appending the
@@ -117,7 +117,7 @@ func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, requestID 
 	w.writeCount(requests)
 	w.b = append(w.b, kept...)
 	if remembers {
-		w.writeRequest(incrementWithID{d, requestID, delta})
+		w.writeIncrementWithID(incrementWithID{d, requestID, delta})
 	}
 	return w.b, true
 }

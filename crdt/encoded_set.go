@@ -31,8 +31,8 @@ func ParseSet(b []byte) (EncodedSet, error) {
 		return EncodedSet{}, fmt.Errorf("%w: a %v, not a %v", ErrKind, kind, SetKind)
 	}
 	count, starts := r.validateAndIndexElements()
-	r.checkActorsMatchContent(context)
-	if err := r.finish(); err != nil {
+	r.validateHeaderActors(context)
+	if err := r.checkFullyDecoded(); err != nil {
 		return EncodedSet{}, err
 	}
 	return EncodedSet{b, context, r.actors, count, starts}, nil
@@ -65,12 +65,12 @@ func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte,
 	if b, ok := s.applyWithoutDecoding(dst, sortedSetChanges(d, m.Add, m.Drop), d); ok {
 		return b, nil
 	}
-	return applyByDecoding(dst, s.b, s.context, m, d, nil)
+	return decodeMutateAndEncode(dst, s.b, s.context, m, d, nil)
 }
 
-// applyByDecoding is the slow path for updating an encoded state. It decodes the state, adds the given history to
+// decodeMutateAndEncode is the slow path for updating an encoded state. It decodes the state, adds the given history to
 // its causal context, applies m, and appends the encoded result to dst.
-func applyByDecoding(
+func decodeMutateAndEncode(
 	dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool,
 ) ([]byte, error) {
 	state, err := Decode(encoded)

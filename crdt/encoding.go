@@ -147,7 +147,7 @@ func (w *writer) writeDot(d vclock.Dot) {
 	w.b = binary.BigEndian.AppendUint64(binary.AppendUvarint(w.b, uint64(i)), d.Stamp)
 }
 
-func (w *writer) writeRequest(r incrementWithID) {
+func (w *writer) writeIncrementWithID(r incrementWithID) {
 	w.writeDot(r.dot)
 	w.b = binary.AppendVarint(w.b, r.delta)
 	w.writeString(r.id)
@@ -176,7 +176,7 @@ func (w *writer) writeContent(k Kind, s *stateContent) {
 		}
 		w.writeCount(len(s.counter.requests))
 		for _, r := range s.counter.requests {
-			w.writeRequest(r)
+			w.writeIncrementWithID(r)
 		}
 	case SetKind:
 		w.writeCount(len(s.set))
@@ -206,8 +206,8 @@ func Decode(b []byte) (State, error) {
 	var s State
 	s.kind, s.context = r.readHeader()
 	s.store = r.readContent(s.kind)
-	r.checkActorsMatchContent(s.context)
-	if err := r.finish(); err != nil {
+	r.validateHeaderActors(s.context)
+	if err := r.checkFullyDecoded(); err != nil {
 		return State{}, err
 	}
 	return s, nil
@@ -301,7 +301,7 @@ func DecodeMutation(b []byte) (Mutation, error) {
 	default:
 		r.fail("unknown action")
 	}
-	if err := r.finish(); err != nil {
+	if err := r.checkFullyDecoded(); err != nil {
 		return Mutation{}, err
 	}
 	if err := m.Check(); err != nil {

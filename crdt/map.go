@@ -46,7 +46,7 @@ func mergeFields(a []field, seenA causalContext, b []field, seenB causalContext)
 	for len(a) > 0 || len(b) > 0 {
 		var f field
 		var x, y stateContent
-		switch order := compareListHeads(len(a), len(b), func() int { return a[0].compare(&b[0]) }); {
+		switch order := compareNextItemsToMerge(len(a), len(b), func() int { return a[0].compare(&b[0]) }); {
 		case order < 0:
 			f = a[0]
 			x = a[0].store

@@ -79,19 +79,19 @@ func (m *Mutation) Check() error {
 func (s State) Apply(m Mutation, d vclock.Dot) (State, error) { return s.TakeOver(m, d, nil) }
 
 // TakeOver is like Apply, but also compacts the counter that m changes. It moves the totals of actors that will
-// never write again into the total of d's actor, so that the counter does not grow with every actor that ever
+// never write again into the total of mutationID's actor, so that the counter does not grow with every actor that ever
 // existed. actorEnded reports whether a dot in s belongs to such an actor.
 //
 // Counts stay exact only if s includes all mutations of the ended actors, and each TakeOver has seen the result of
 // the previous one.
-func (s State) TakeOver(m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) (State, error) {
-	if err := checkApplyPreconditions(s.kind, s.context, &m, d); err != nil {
+func (s State) TakeOver(m Mutation, mutationID vclock.Dot, actorEnded func(vclock.Dot) bool) (State, error) {
+	if err := checkApplyPreconditions(s.kind, s.context, &m, mutationID); err != nil {
 		return State{}, err
 	}
-	next := State{m.Kind, s.context.Add(d), s.store}
+	next := State{m.Kind, s.context.Add(mutationID), s.store}
 	var err error
 	if m.Kind != MapKind {
-		if next.store, err = s.store.apply(&m, d, actorEnded); err != nil {
+		if next.store, err = s.store.apply(&m, mutationID, actorEnded); err != nil {
 			return State{}, err
 		}
 		return next, nil
@@ -101,7 +101,7 @@ func (s State) TakeOver(m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bo
 		if i, ok := findField(s.store.fields, f.name, f.kind); ok {
 			f.store = s.store.fields[i].store
 		}
-		if f.store, err = f.store.apply(&m, d, actorEnded); err != nil {
+		if f.store, err = f.store.apply(&m, mutationID, actorEnded); err != nil {
 			return State{}, err
 		}
 	}

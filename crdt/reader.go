@@ -60,9 +60,9 @@ func (r *reader) readHeader() (kind Kind, context vclock.History) {
 	return kind, context
 }
 
-// checkActorsMatchContent validates the header's list of actors (writers) against the decoded content. Each actor must have
+// validateHeaderActors validates the header's list of actors (writers) against the decoded content. Each actor must have
 // written some item, and the causal context must include the actor's newest write.
-func (r *reader) checkActorsMatchContent(context vclock.History) {
+func (r *reader) validateHeaderActors(context vclock.History) {
 	for _, a := range r.actors {
 		switch {
 		case a.dots == 0:
@@ -77,15 +77,15 @@ func (r *reader) readContent(k Kind) (s stateContent) {
 	switch k {
 	case CounterKind:
 		n := r.readCount(minDotBytes + 1)
-		s.counter.totals = make([]actorTotal, 0, n)
+		s.counter.totals = make([]actorIncrementSum, 0, n)
 		for range n {
-			s.counter.totals = append(s.counter.totals, actorTotal{r.readDot(), r.varint()})
+			s.counter.totals = append(s.counter.totals, actorIncrementSum{r.readDot(), r.varint()})
 		}
 		n = r.readCount(minRequestBytes)
 		s.counter.requests = make([]incrementWithID, 0, n)
 		for range n {
-			d, delta, id := r.readRememberedIncrement()
-			s.counter.requests = append(s.counter.requests, incrementWithID{d, r.lastBytesAsString(len(id)), delta})
+			d, delta, id := r.readIncrementWithID()
+			s.counter.requests = append(s.counter.requests, incrementWithID{d, r.lastReadBytesAsString(len(id)), delta})
 		}
 		checkDotOrder(r, s.counter.totals)
 		checkDotOrder(r, s.counter.requests)
@@ -111,9 +111,9 @@ func (r *reader) readContent(k Kind) (s stateContent) {
 	return s
 }
 
-// readRememberedIncrement reads one of the increments that a counter remembers in order to detect retries. The returned id
+// readIncrementWithID reads one of the increments that a counter remembers in order to detect retries. The returned id
 // aliases the input.
-func (r *reader) readRememberedIncrement() (d vclock.Dot, delta int64, id []byte) {
+func (r *reader) readIncrementWithID() (d vclock.Dot, delta int64, id []byte) {
 	// Fast path for the common case that each varint is one byte long. A counter may remember many increments, and
 	// decoding them is then its main cost.
 	const idAt = minDotBytes + 2
@@ -314,10 +314,10 @@ func (r *reader) bytes() []byte {
 	return r.b[start:r.off:r.off]
 }
 
-func (r *reader) readString() string { return r.lastBytesAsString(len(r.bytes())) }
+func (r *reader) readString() string { return r.lastReadBytesAsString(len(r.bytes())) }
 
-// lastBytesAsString returns the last n bytes read as a string.
-func (r *reader) lastBytesAsString(n int) string {
+// lastReadBytesAsString returns the last n bytes read as a string.
+func (r *reader) lastReadBytesAsString(n int) string {
 	if n == 0 {
 		return ""
 	}
@@ -383,8 +383,8 @@ func (r *reader) take(n int) []byte {
 	return b
 }
 
-// finish returns the first error. Trailing bytes are an error.
-func (r *reader) finish() error {
+// checkFullyDecoded returns the first error. Trailing bytes are an error.
+func (r *reader) checkFullyDecoded() error {
 	if r.err == nil && r.off != len(r.b) {
 		r.fail("trailing bytes")
 	}

@@ -15,7 +15,7 @@ import (
 // A later change by the same actor may have overwritten m's ID, by incrementing the same counter or adding the same
 // element. That later change then gets the new ID.
 func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next State, found bool) {
-	r := dotReplacer{m: m, old: slices.SortedFunc(slices.Values(oldDots), vclock.Dot.Compare)}
+	r := mutationDotReplacer{m: m, old: slices.SortedFunc(slices.Values(oldDots), vclock.Dot.Compare)}
 	r.added = slices.Sorted(slices.Values(m.Add))
 	next = State{s.kind, s.context.Add(newDot), r.replaceDots(s.store, Field{}, newDot)}
 	return next, r.found
@@ -24,11 +24,12 @@ func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next 
 // AddedByBallots returns the changes in s that were written through Paxos and are not in the given history. It
 // finds counter increments, set additions, and changes to a map's counters and registers.
 //
-// The results are meant as arguments for [State.Renew]: m combines the changes, and dots lists their IDs. If s is a
-// map, m.Add merely names the changed counters, so m must not be passed to Apply.
-func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Dot) {
+// The results are meant as arguments for [State.Renew]: unseenPaxosChanges combines the changes, and dots lists their
+// IDs. If s is a map, unseenPaxosChanges.Add merely names the changed counters, so unseenPaxosChanges must not be
+// passed to Apply.
+func (s State) AddedByBallots(seen vclock.History) (unseenPaxosChanges Mutation, dots []vclock.Dot) {
 	isNew := func(d vclock.Dot) bool { return d.Strong() && !seen.Contains(d) }
-	m.Kind = s.kind
+	unseenPaxosChanges.Kind = s.kind
 	for _, t := range s.store.counter.totals {
 		if isNew(t.dot) {
 			dots = append(dots, t.dot)
@@ -41,7 +42,7 @@ func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Do
 	}
 	for _, e := range s.store.set {
 		if newest := e.dots[len(e.dots)-1].itemDot(); isNew(newest) {
-			m.Add = append(m.Add, e.name)
+			unseenPaxosChanges.Add = append(unseenPaxosChanges.Add, e.name)
 			dots = append(dots, newest)
 		}
 	}
@@ -49,7 +50,7 @@ func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Do
 		f := &s.store.fields[i]
 		for _, t := range f.store.counter.totals {
 			if isNew(t.dot) {
-				m.Add = append(m.Add, f.name)
+				unseenPaxosChanges.Add = append(unseenPaxosChanges.Add, f.name)
 				dots = append(dots, t.dot)
 			}
 		}
@@ -60,11 +61,11 @@ func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Do
 		}
 	}
 	slices.SortFunc(dots, vclock.Dot.Compare)
-	return m, slices.Compact(dots)
+	return unseenPaxosChanges, slices.Compact(dots)
 }
 
-// A dotReplacer replaces the old IDs (dots) of a mutation with a new ID during one call of State.Renew.
-type dotReplacer struct {
+// A mutationDotReplacer replaces the old IDs (dots) of a mutation with a new ID during one call of State.Renew.
+type mutationDotReplacer struct {
 	m Mutation
 	// old holds the dots to replace, in ascending order.
 	old []vclock.Dot
@@ -74,7 +75,7 @@ type dotReplacer struct {
 }
 
 // mutationAddsTo reports whether the mutation adds to the given map field, or to the top-level value if target is zero.
-func (r *dotReplacer) mutationAddsTo(target Field) bool {
+func (r *mutationDotReplacer) mutationAddsTo(target Field) bool {
 	if r.m.Field == (Field{}) && target.Kind == CounterKind {
 		// State.AddedByBallots describes changes to several counters of a map in one mutation. It leaves Field
 		// unset, and lists the counters' names in Add.
@@ -86,9 +87,9 @@ func (r *dotReplacer) mutationAddsTo(target Field) bool {
 
 // replaceDots returns a copy of s in which the mutation's old IDs are replaced by d. If s is the content of a map
 // field, target identifies that field. Otherwise target is zero.
-func (r *dotReplacer) replaceDots(s stateContent, target Field, d vclock.Dot) stateContent {
+func (r *mutationDotReplacer) replaceDots(s stateContent, target Field, d vclock.Dot) stateContent {
 	changed := r.mutationAddsTo(target)
-	s.counter.totals = replaceItemDot(r, s.counter.totals, changed, func(t actorTotal) actorTotal { return actorTotal{d, t.n} })
+	s.counter.totals = replaceItemDot(r, s.counter.totals, changed, func(t actorIncrementSum) actorIncrementSum { return actorIncrementSum{d, t.n} })
 	s.counter.requests = replaceItemDot(r, s.counter.requests, false, func(q incrementWithID) incrementWithID {
 		return incrementWithID{d, q.id, q.delta}
 	})
@@ -112,7 +113,7 @@ func (r *dotReplacer) replaceDots(s stateContent, target Field, d vclock.Dot) st
 //
 // The item may be missing because a later write by the same actor has overwritten it. If fallBackToLaterItem is
 // set, the item of that later write is replaced instead.
-func replaceItemDot[T dottedItem[T]](r *dotReplacer, items []T, fallBackToLaterItem bool, withNewDot func(T) T) []T {
+func replaceItemDot[T dottedItem[T]](r *mutationDotReplacer, items []T, fallBackToLaterItem bool, withNewDot func(T) T) []T {
 	i := slices.IndexFunc(items, func(it T) bool {
 		_, isOld := slices.BinarySearchFunc(r.old, it.itemDot(), vclock.Dot.Compare)
 		return isOld

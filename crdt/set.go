@@ -73,7 +73,7 @@ func mergeSets(a set, seenA causalContext, b set, seenB causalContext) set {
 	for len(a) > 0 || len(b) > 0 {
 		var e element
 		var x, y []elementDot
-		switch order := compareListHeads(len(a), len(b), func() int { return strings.Compare(a[0].name, b[0].name) }); {
+		switch order := compareNextItemsToMerge(len(a), len(b), func() int { return strings.Compare(a[0].name, b[0].name) }); {
 		case order < 0:
 			e.name = a[0].name
 			x = a[0].dots
@@ -97,9 +97,9 @@ func mergeSets(a set, seenA causalContext, b set, seenB causalContext) set {
 	return j
 }
 
-// compareListHeads orders the first items of two lists during a merge, given the lists' lengths. An empty list
+// compareNextItemsToMerge orders the first items of two lists during a merge, given the lists' lengths. An empty list
 // sorts last. It calls compare only if neither list is empty.
-func compareListHeads(lenA, lenB int, compare func() int) int {
+func compareNextItemsToMerge(lenA, lenB int, compare func() int) int {
 	switch {
 	case lenB == 0:
 		return -1

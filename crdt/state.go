@@ -144,13 +144,13 @@ type dottedItem[T any] interface {
 // mergeItems merges two item lists that are sorted by dot, dropping the items that either side has removed.
 func mergeItems[T dottedItem[T]](a []T, seenA causalContext, b []T, seenB causalContext) []T {
 	merged, droppedA, droppedB := mergeByDots(a, seenA, b, seenB)
-	return insertAllByDot(merged, droppedItemsToRestore(droppedA, seenA, droppedB, seenB))
+	return insertAllByDot(merged, itemsWronglyDroppedByMerge(droppedA, seenA, droppedB, seenB))
 }
 
 // mergeByDots merges two item lists. It drops an item if the other side has seen it and no longer has it.
 //
 // droppedA and droppedB hold the dropped items that were written through Paxos. The caller may have to restore
-// some; see droppedItemsToRestore.
+// some; see itemsWronglyDroppedByMerge.
 func mergeByDots[T dottedItem[T]](a []T, seenA causalContext, b []T, seenB causalContext) (merged, droppedA, droppedB []T) {
 	for len(a) > 0 || len(b) > 0 {
 		switch {
@@ -181,7 +181,7 @@ func mergeByDots[T dottedItem[T]](a []T, seenA causalContext, b []T, seenB causa
 	return merged, droppedA, droppedB
 }
 
-// droppedItemsToRestore returns the items that a merge of siblings must restore, or nil if there are none. a and b are
+// itemsWronglyDroppedByMerge returns the items that a merge of siblings must restore, or nil if there are none. a and b are
 // the items from Paxos writes that the merge has dropped from each sibling.
 //
 // If both siblings lost items, each appears to have overwritten the other. The sibling with the later ballot then
@@ -189,7 +189,7 @@ func mergeByDots[T dottedItem[T]](a []T, seenA causalContext, b []T, seenB causa
 //
 // This happens when a non-Paxos write builds on a failed proposal. Later Paxos writes lack that proposal's items,
 // yet appear to have seen them, because all Paxos writes share one version vector entry.
-func droppedItemsToRestore[T dottedItem[T]](a []T, seenA causalContext, b []T, seenB causalContext) []T {
+func itemsWronglyDroppedByMerge[T dottedItem[T]](a []T, seenA causalContext, b []T, seenB causalContext) []T {
 	if !seenA.mayHaveLosingBallots || len(a) == 0 || len(b) == 0 {
 		return nil
 	}

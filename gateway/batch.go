@@ -26,16 +26,16 @@ const (
 
 // A batchWrite is one put or delete in a batch request.
 type batchWrite struct {
-	Group    *jsonBytes       `json:"group"`
-	Key      jsonBytes        `json:"key"`
-	Value    *jsonBytes       `json:"value"`
-	Delete   bool             `json:"delete"`
-	TTL      *json.RawMessage `json:"ttl"` // a number or a string
-	Replaces *string          `json:"replaces"`
+	Group    *jsonTextOrBase64 `json:"group"`
+	Key      jsonTextOrBase64  `json:"key"`
+	Value    *jsonTextOrBase64 `json:"value"`
+	Delete   bool              `json:"delete"`
+	TTL      *json.RawMessage  `json:"ttl"` // a number or a string
+	Replaces *string           `json:"replaces"`
 }
 
 // key returns the store key of the write. group is the request's default group, or nil.
-func (w batchWrite) key(group *jsonBytes) string {
+func (w batchWrite) key(group *jsonTextOrBase64) string {
 	return joinKey(cmp.Or(w.Group, group), string(w.Key))
 }
 
@@ -58,11 +58,11 @@ func (w batchWrite) addTo(b *kvstore.Batch, p params) error {
 	case w.Delete == (w.Value != nil):
 		return errors.New(`give either a "value" or "delete":true`)
 	case !w.Delete:
-		b.Put(key, []byte(*w.Value), writeOptions[kvstore.PutOption](&p)...)
+		b.Put(key, []byte(*w.Value), putOrDeleteOptions[kvstore.PutOption](&p)...)
 	case w.TTL != nil:
 		return errors.New("a delete has no ttl")
 	default:
-		b.Delete(key, writeOptions[kvstore.DeleteOption](&p)...)
+		b.Delete(key, putOrDeleteOptions[kvstore.DeleteOption](&p)...)
 	}
 	return nil
 }
@@ -86,7 +86,7 @@ func (c *call) handleBatchWrite() error {
 	}
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
-	return c.acknowledgeWrite(c.handler.kv.Apply(pauseAwareContext{ctx, cancel, c}, &b, c.level))
+	return c.acknowledgeWrite(c.handler.kv.Apply(cancelOnProcessPauseContext{ctx, cancel, c}, &b, c.level))
 }
 
 func (c *call) handleBatchGet() error {
@@ -151,7 +151,7 @@ func (s *ndjsonStream) sendItems(keys []string) error {
 }
 
 func (s *ndjsonStream) readItems(keys []string) ([]kvstore.Item, error) {
-	if s.isReadMemoryTrackedByStore() {
+	if s.storeTracksMemoryOfReads() {
 		return s.handler.kv.GetMany(&s.readClaim, keys, s.level)
 	}
 	s.readClaim.Hurry(false)
@@ -184,10 +184,10 @@ func (c *call) handleScan() error {
 	if err != nil {
 		return err
 	}
-	if c.isBudgetExhausted() {
+	if c.isMemoryBudgetExhausted() {
 		return room.ErrFull
 	}
-	if !c.isReadMemoryTrackedByStore() {
+	if !c.storeTracksMemoryOfReads() {
 		if err := c.reserveMemory(assumedScanBytes); err != nil {
 			return err
 		}

@@ -83,23 +83,23 @@ func (c *call) releaseAllMemory() {
 	c.readClaim.Release()
 }
 
-// chargeReadBytes ensures that n bytes read from the store count against the gateway's memory budget. If the store
+// chargeReadToMemoryBudget ensures that n bytes read from the store count against the gateway's memory budget. If the store
 // has already charged them, as a *kvstore.DB does, they are not counted twice.
-func (c *call) chargeReadBytes(n int) error {
-	if n > unmeteredBytes && (c.isBudgetExhausted() || !c.readClaim.Cover(n)) {
+func (c *call) chargeReadToMemoryBudget(n int) error {
+	if n > unmeteredBytes && (c.isMemoryBudgetExhausted() || !c.readClaim.Cover(n)) {
 		return room.ErrFull
 	}
 	return nil
 }
 
-// isBudgetExhausted reports whether the bodies of other requests use up the whole memory budget.
-func (c *call) isBudgetExhausted() bool {
+// isMemoryBudgetExhausted reports whether the bodies of other requests use up the whole memory budget.
+func (c *call) isMemoryBudgetExhausted() bool {
 	return c.handler.buffered.Beside()-c.reservedBytes > c.handler.opts.MaxBufferedBytes
 }
 
-// isReadMemoryTrackedByStore reports whether the store itself charges the values that it reads to the gateway's
+// storeTracksMemoryOfReads reports whether the store itself charges the values that it reads to the gateway's
 // memory budget. Only a *kvstore.DB does.
-func (c *call) isReadMemoryTrackedByStore() bool {
+func (c *call) storeTracksMemoryOfReads() bool {
 	_, node := bridge.Observed(c.handler.kv).(*kvstore.DB)
 	return node
 }
@@ -164,7 +164,7 @@ func (c *call) setWriteDeadline(t time.Time) {
 
 // send writes a complete response.
 func (c *call) send(status int, mediaType string, body []byte) error {
-	if err := c.chargeReadBytes(len(body)); err != nil {
+	if err := c.chargeReadToMemoryBudget(len(body)); err != nil {
 		return err
 	}
 	if c.sendHeader(status, mediaType, len(body)) {
@@ -188,13 +188,13 @@ func (c *call) sendHeader(status int, mediaType string, contentLength int) (shou
 // Content-Length, and once to send it.
 func (c *call) sendItem(status int, it kvstore.Item) error {
 	size := totalValueBytes(it)
-	line := itemTemplate(it)
+	line := itemJSONLine(it)
 	if size <= httpBufferBytes {
 		var b bytes.Buffer
 		_ = line.write(&b) // writing to a bytes.Buffer cannot fail
 		return c.send(status, web.JSON, b.Bytes())
 	}
-	if err := c.chargeReadBytes(size); err != nil {
+	if err := c.chargeReadToMemoryBudget(size); err != nil {
 		return err
 	}
 	var n countingWriter

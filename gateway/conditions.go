@@ -140,7 +140,7 @@ var errPrecondition = errors.New("the precondition is false")
 func (c *call) writeConditionally(value []byte) (version kvstore.Version, err error) {
 	deletes := c.r.Method == http.MethodDelete
 	condition := c.preconditionOption()
-	putOptions := writeOptions[kvstore.PutOption](&c.params)
+	putOptions := putOrDeleteOptions[kvstore.PutOption](&c.params)
 	var it kvstore.Item
 	switch {
 	case condition != nil && deletes:
@@ -165,19 +165,19 @@ func (c *call) writeConditionally(value []byte) (version kvstore.Version, err er
 	certain := kvstore.OutcomeOf(err) == kvstore.NotApplied
 	switch {
 	case refused && certain && condition != nil:
-		return version, c.preconditionFailed(conflict.Item)
+		return version, c.rejectFailedPrecondition(conflict.Item)
 	case !errors.Is(err, errPrecondition):
 		return version, err
 	case certain:
-		return version, c.preconditionFailed(it)
+		return version, c.rejectFailedPrecondition(it)
 	}
 	// Report an unknown outcome, because status 412 would promise that nothing was written. The precondition is
 	// false now, but an earlier attempt of this Update passed it and may have taken effect.
 	return version, kvstore.NewConflictError(it, kvstore.Unknown)
 }
 
-// preconditionFailed sets the ETag header to the item's current tag, and returns a 412 error.
-func (c *call) preconditionFailed(it kvstore.Item) error {
+// rejectFailedPrecondition sets the ETag header to the item's current tag, and returns a 412 error.
+func (c *call) rejectFailedPrecondition(it kvstore.Item) error {
 	c.setETag(itemETag(it))
 	message := "the key has a value that the request's precondition excludes; the header ETag has its version"
 	if !it.Found() {

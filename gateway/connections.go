@@ -24,8 +24,8 @@ type connLimiter struct {
 // probeReserveDivisor sets the share of the connection limit that is reserved for health probes: one sixteenth.
 const probeReserveDivisor = 16
 
-// connKey is the key of a request's net.Conn in its context.
-type connKey struct{}
+// connContextKey is the key of a request's net.Conn in its context.
+type connContextKey struct{}
 
 func newConnLimiter(limit int) *connLimiter {
 	cs := &connLimiter{limit: limit}
@@ -35,15 +35,15 @@ func newConnLimiter(limit int) *connLimiter {
 
 // add registers c. If that exceeds the limit, it returns the connection to close, which is c itself if all others
 // are in use.
-func (l *connLimiter) add(c net.Conn) (excess net.Conn) {
+func (l *connLimiter) add(c net.Conn) (connToClose net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mu.open[c] = l.mu.evictable.PushBack(c)
 	if len(l.mu.open) > l.limit {
-		excess = l.mu.evictable.Remove(l.mu.evictable.Front()).(net.Conn)
-		delete(l.mu.open, excess)
+		connToClose = l.mu.evictable.Remove(l.mu.evictable.Front()).(net.Conn)
+		delete(l.mu.open, connToClose)
 	}
-	return excess
+	return connToClose
 }
 
 // markInUse protects c from eviction until markIdle. It returns false if c was already evicted, or if too many

@@ -47,9 +47,9 @@ var errorStatuses = []struct {
 
 // A batchKeyFailure is the failure of one key of a batch.
 type batchKeyFailure struct {
-	Index int        `json:"index"`
-	Group *jsonBytes `json:"group,omitempty"`
-	Key   jsonBytes  `json:"key"`
+	Index int               `json:"index"`
+	Group *jsonTextOrBase64 `json:"group,omitempty"`
+	Key   jsonTextOrBase64  `json:"key"`
 	*web.Problem
 }
 

@@ -119,7 +119,7 @@ func Handler(kv kvstore.KV, o *Options) http.Handler {
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var conn net.Conn
 	if h.conns != nil {
-		conn, _ = r.Context().Value(connKey{}).(net.Conn)
+		conn, _ = r.Context().Value(connContextKey{}).(net.Conn)
 	}
 	if pause.Late(conn) {
 		// Make the client reconnect. This process was paused, as by SIGSTOP, and requests that timed out long ago

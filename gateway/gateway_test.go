@@ -77,7 +77,7 @@ func FuzzKeysAreBytes(f *testing.F) {
 		require.Equal(t, key, c.get("/kv/"+path))
 		require.Equal(t, key, c.get("/kv/?key="+url.QueryEscape(key)))
 
-		quoted, _ := json.Marshal(jsonBytes(key))
+		quoted, _ := json.Marshal(jsonTextOrBase64(key))
 		got := c.items(200, "POST /batch/get", fmt.Sprintf(`{"keys":[%s]}`, quoted))
 		require.Equal(t, key+key, string(got[0].Key+*got[0].Value))
 		require.Equal(t, got, c.items(200, "GET /scan?prefix="+url.QueryEscape(key), ""))

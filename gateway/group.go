@@ -15,7 +15,7 @@ import (
 // converts between such pairs and the single key that the store uses.
 
 // joinKey returns the store key for name within group. A nil group means that the key has no group.
-func joinKey(group *jsonBytes, name string) string {
+func joinKey(group *jsonTextOrBase64, name string) string {
 	if group == nil {
 		return name
 	}
@@ -23,8 +23,8 @@ func joinKey(group *jsonBytes, name string) string {
 }
 
 // splitKey is the inverse of joinKey.
-func splitKey(key string) (group *jsonBytes, name jsonBytes) {
-	return itemjson.SplitGroupKey[jsonBytes](key)
+func splitKey(key string) (group *jsonTextOrBase64, name jsonTextOrBase64) {
+	return itemjson.SplitGroupKey[jsonTextOrBase64](key)
 }
 
 // urlPathForKey returns the URL suffix that names key after a route such as /kv/.
@@ -36,9 +36,9 @@ func urlPathForKey(key string) string {
 	return url.PathEscape(string(name)) + "?group=" + url.QueryEscape(string(*group))
 }
 
-// applyGroupToKey combines the request's group parameter and key name into the key that the store uses, and saves
+// prefixKeyWithGroup combines the request's group parameter and key name into the key that the store uses, and saves
 // it in p.key.
-func (p *params) applyGroupToKey() error {
+func (p *params) prefixKeyWithGroup() error {
 	if p.group != nil && p.key == "" && !p.keyInQuery {
 		return invalidf("give a name in the group, as in /kv/NAME?group=GROUP; /scan?group=GROUP lists them")
 	}
@@ -61,15 +61,15 @@ func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 
 // A batchKey is one key of a batch read. In JSON it is either a plain key or {"group":"...","key":"..."}.
 type batchKey struct {
-	group *jsonBytes
-	name  jsonBytes
+	group *jsonTextOrBase64
+	name  jsonTextOrBase64
 }
 
 func (k *batchKey) UnmarshalJSON(b []byte) error {
 	if !bytes.HasPrefix(b, []byte("{")) {
 		return k.name.UnmarshalJSON(b)
 	}
-	var named struct{ Group, Key *jsonBytes }
+	var named struct{ Group, Key *jsonTextOrBase64 }
 	if strictDecoder(b).Decode(&named) != nil {
 		return json.Unmarshal(b, &k.name)
 	}

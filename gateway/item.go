@@ -17,41 +17,41 @@ const encodeChunkBytes = 12 << 10
 
 // A jsonItem is the JSON form of a kvstore.Item.
 type jsonItem struct {
-	itemjson.Item[jsonBytes]
+	itemjson.Item[jsonTextOrBase64]
 	Siblings []jsonItem `json:"siblings,omitempty"`
 }
 
-// A jsonTemplate is a line of JSON with placeholders for stored values. The values are encoded only while the line
+// A lazyJSONLine is a line of JSON with placeholders for stored values. The values are encoded only while the line
 // is written, which avoids copying large values in memory.
-type jsonTemplate struct {
+type lazyJSONLine struct {
 	// skeleton is the encoded JSON, with null in place of each value.
 	skeleton []byte
 	// values holds the values in the order of their placeholders.
 	values [][]byte
 }
 
-func itemTemplate(it kvstore.Item) (l jsonTemplate) {
+func itemJSONLine(it kvstore.Item) (l lazyJSONLine) {
 	// Marshal fails only for times after the year 9999, which no TTL reaches.
-	frame, _ := json.Marshal(l.extractValues(it))
+	frame, _ := json.Marshal(l.replaceValuesWithPlaceholders(it))
 	l.skeleton = append(frame, '\n')
 	return l
 }
 
-// extractValues appends the values of the item and its siblings to t.values. It returns the item's JSON form, with
+// replaceValuesWithPlaceholders appends the values of the item and its siblings to t.values. It returns the item's JSON form, with
 // null in place of each value.
-func (t *jsonTemplate) extractValues(it kvstore.Item) jsonItem {
-	out := jsonItem{Item: itemjson.FromItem[jsonBytes](it)}
+func (t *lazyJSONLine) replaceValuesWithPlaceholders(it kvstore.Item) jsonItem {
+	out := jsonItem{Item: itemjson.FromItem[jsonTextOrBase64](it)}
 	if it.Found() {
 		t.values = append(t.values, it.Value)
 	}
 	for _, sibling := range it.Siblings() {
 		sibling.Key = ""
-		out.Siblings = append(out.Siblings, t.extractValues(sibling))
+		out.Siblings = append(out.Siblings, t.replaceValuesWithPlaceholders(sibling))
 	}
 	return out
 }
 
-func (t jsonTemplate) write(w io.Writer) error {
+func (t lazyJSONLine) write(w io.Writer) error {
 	// The template has "value":null wherever a value must be inserted. A plain search for that text cannot match
 	// inside a JSON string, where the quotes would be escaped.
 	const (
@@ -72,9 +72,9 @@ func (t jsonTemplate) write(w io.Writer) error {
 	return err
 }
 
-// writeJSONBytes appends value to the buffer b as a JSON string, or as {"base64":"..."} if it is not valid UTF-8.
-// It flushes the buffer to w whenever it grows large, and returns the unflushed bytes.
-func writeJSONBytes(w io.Writer, b, value []byte) ([]byte, error) {
+// writeJSONBytes appends value to the buffer unflushed as a JSON string, or as {"base64":"..."} if it is not valid
+// UTF-8. It flushes the buffer to w whenever it grows large, and returns the unflushed bytes.
+func writeJSONBytes(w io.Writer, unflushed, value []byte) ([]byte, error) {
 	readable := utf8.Valid(value)
 	begin := `{"base64":"`
 	end := `"}`
@@ -82,26 +82,26 @@ func writeJSONBytes(w io.Writer, b, value []byte) ([]byte, error) {
 		begin = `"`
 		end = `"`
 	}
-	for b = append(b, begin...); len(value) > 0; {
+	for unflushed = append(unflushed, begin...); len(value) > 0; {
 		n := min(len(value), encodeChunkBytes)
 		if readable {
 			for n < len(value) && !utf8.RuneStart(value[n]) {
 				n--
 			}
 			quoted, _ := json.Marshal(string(value[:n])) // cannot fail for a string
-			b = append(b, quoted[1:len(quoted)-1]...)
+			unflushed = append(unflushed, quoted[1:len(quoted)-1]...)
 		} else {
-			b = base64.StdEncoding.AppendEncode(b, value[:n])
+			unflushed = base64.StdEncoding.AppendEncode(unflushed, value[:n])
 		}
 		value = value[n:]
-		if len(b) >= encodeChunkBytes {
-			if _, err := w.Write(b); err != nil {
+		if len(unflushed) >= encodeChunkBytes {
+			if _, err := w.Write(unflushed); err != nil {
 				return nil, err
 			}
-			b = b[:0]
+			unflushed = unflushed[:0]
 		}
 	}
-	return append(b, end...), nil
+	return append(unflushed, end...), nil
 }
 
 // totalValueBytes returns the total size of the item's value and its siblings' values.

@@ -16,29 +16,31 @@ import (
 	"example.com/kvstore/internal/web/itemjson"
 )
 
-// jsonBytes holds arbitrary bytes. Its JSON form is a string if the bytes are valid UTF-8, and {"base64": "..."}
+// jsonTextOrBase64 holds arbitrary bytes. Its JSON form is a string if the bytes are valid UTF-8, and {"base64": "..."}
 // otherwise.
-type jsonBytes string
+type jsonTextOrBase64 string
 
-type base64Object struct {
+type base64JSONWrapper struct {
 	Base64 []byte `json:"base64"`
 }
 
 var errInvalidJSONBytes = errors.New(`keys, values and elements are strings of valid Unicode, or {"base64":"..."}`)
 
-func (t jsonBytes) MarshalJSON() ([]byte, error) { return itemjson.TextOrBase64(t).MarshalJSON() }
+func (t jsonTextOrBase64) MarshalJSON() ([]byte, error) {
+	return itemjson.TextOrBase64(t).MarshalJSON()
+}
 
 // UnmarshalJSON rejects invalid Unicode. Package json would replace it with U+FFFD, which would name a different
 // key.
-func (t *jsonBytes) UnmarshalJSON(b []byte) error {
+func (t *jsonTextOrBase64) UnmarshalJSON(b []byte) error {
 	if b[0] == '"' && utf8.Valid(b) && !hasLoneSurrogate(b) {
 		return json.Unmarshal(b, (*string)(t))
 	}
-	var e base64Object
+	var e base64JSONWrapper
 	if strictDecoder(b).Decode(&e) != nil || e.Base64 == nil {
 		return errInvalidJSONBytes
 	}
-	*t = jsonBytes(e.Base64)
+	*t = jsonTextOrBase64(e.Base64)
 	return nil
 }
 

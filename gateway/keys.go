@@ -35,7 +35,7 @@ func (c *call) handleGet() error {
 	c.setValueKindHeader(it.Value)
 	switch {
 	case !c.satisfiesIfMatch(it):
-		return c.preconditionFailed(it)
+		return c.rejectFailedPrecondition(it)
 	case c.clientHasCached(tag):
 		c.w.Header().Set("Cache-Control", "no-cache")
 		c.w.WriteHeader(http.StatusNotModified)
@@ -60,7 +60,7 @@ func (c *call) handlePut() error {
 	if c.isConditional() {
 		version, err = c.writeConditionally(value)
 	} else {
-		version, err = c.handler.kv.Put(c.ctx, c.key, value, writeOptions[kvstore.PutOption](&c.params)...)
+		version, err = c.handler.kv.Put(c.ctx, c.key, value, putOrDeleteOptions[kvstore.PutOption](&c.params)...)
 	}
 	if err == nil {
 		c.setETag(version.String())
@@ -76,7 +76,7 @@ func (c *call) handleDelete() error {
 		_, err := c.writeConditionally(nil)
 		return c.acknowledgeWrite(err)
 	}
-	return c.acknowledgeWrite(c.handler.kv.Delete(c.ctx, c.key, writeOptions[kvstore.DeleteOption](&c.params)...))
+	return c.acknowledgeWrite(c.handler.kv.Delete(c.ctx, c.key, putOrDeleteOptions[kvstore.DeleteOption](&c.params)...))
 }
 
 func (c *call) handleTouch() error {

@@ -9,12 +9,12 @@ import (
 
 // This file decides when a request is cancelled, or is too late to be executed.
 
-// initContexts creates the request's contexts, and returns a function that cancels them.
+// initRequestContexts creates the request's contexts, and returns a function that cancels them.
 //
 // Package http cancels a request when the client closes its sending side. These contexts ignore that, because such
 // a client may still be waiting for the response (RFC 9112, 9.6). An abandoned request still ends: calls to the
 // store time out, and writes to a streaming response fail.
-func (c *call) initContexts() (end context.CancelFunc) {
+func (c *call) initRequestContexts() (end context.CancelFunc) {
 	c.ctx = c.r.Context()
 	end = func() {}
 	switch {
@@ -65,16 +65,16 @@ func (c *call) mayBeDelayedByProcessPause() bool {
 	return c.isFromHTTPServer() && c.handler.pauses.Lately()
 }
 
-// A pauseAwareContext cancels itself when it finds that the process was paused, as by SIGSTOP. This keeps the rest
+// A cancelOnProcessPauseContext cancels itself when it finds that the process was paused, as by SIGSTOP. This keeps the rest
 // of a batch from being applied long after the client gave up. The store's timeouts are not enough, because each
 // write of a batch may get a fresh deadline.
-type pauseAwareContext struct {
+type cancelOnProcessPauseContext struct {
 	context.Context
 	cancel context.CancelFunc
 	call   *call
 }
 
-func (c pauseAwareContext) Err() error {
+func (c cancelOnProcessPauseContext) Err() error {
 	if c.call.mayBeDelayedByProcessPause() {
 		c.cancel()
 	}

@@ -15,7 +15,7 @@ import (
 // params holds the parameters from a request's URL.
 type params struct {
 	key, format, prefix, cursor string
-	group, cursorGroup          *jsonBytes // nil if absent; "" is a valid group
+	group, cursorGroup          *jsonTextOrBase64 // nil if absent; "" is a valid group
 	ttlIfNone                   time.Duration
 	returnCount                 bool
 	keyInQuery, hasPrefix       bool
@@ -64,9 +64,9 @@ func (p *params) set(name, value string) (err error) {
 		p.key = value
 		p.keyInQuery = true
 	case "group":
-		p.group = new(jsonBytes(value))
+		p.group = new(jsonTextOrBase64(value))
 	case "cursor_group":
-		p.cursorGroup = new(jsonBytes(value))
+		p.cursorGroup = new(jsonTextOrBase64(value))
 	case "format":
 		p.format = value
 		if value != "json" && value != "raw" {
@@ -132,8 +132,8 @@ func unquoteETag(etag string) string {
 	return strings.Trim(strings.TrimPrefix(strings.TrimSpace(etag), "W/"), `"`)
 }
 
-// writeOptions converts p to the options of a Put or a Delete. For a Delete, p must not have a TTL.
-func writeOptions[Option any](p *params) (opts []Option) {
+// putOrDeleteOptions converts p to the options of a Put or a Delete. For a Delete, p must not have a TTL.
+func putOrDeleteOptions[Option any](p *params) (opts []Option) {
 	add := func(o any) { opts = append(opts, o.(Option)) }
 	add(p.level)
 	if p.ttl != 0 {

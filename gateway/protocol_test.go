@@ -285,7 +285,7 @@ func TestProbesNeedNoCertificate(t *testing.T) {
 func TestValuesAreEncodedInPieces(t *testing.T) {
 	for _, unit := range []string{"a", "aя😀\x00\"<", "\xff\x00"} {
 		value := strings.Repeat(unit, encodeChunkBytes+1)
-		want, err := json.Marshal(jsonBytes(value))
+		want, err := json.Marshal(jsonTextOrBase64(value))
 		require.NoError(t, err)
 		var got bytes.Buffer
 		rest, err := writeJSONBytes(&got, nil, []byte(value))

@@ -122,7 +122,7 @@ func (c *call) serve(r *route) error {
 		return err
 	}
 	if strings.HasSuffix(r.path, "/") {
-		if err := c.applyGroupToKey(); err != nil {
+		if err := c.prefixKeyWithGroup(); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (c *call) serve(r *route) error {
 	if err := c.authorize(); err != nil {
 		return err
 	}
-	defer c.initContexts()()
+	defer c.initRequestContexts()()
 	return op.serve(c)
 }
 

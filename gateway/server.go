@@ -70,7 +70,9 @@ func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
 		IdleTimeout:       idleTimeout,
 		ErrorLog:          web.ErrorLog(opts.Logger),
 		ConnState:         s.trackConnState,
-		ConnContext:       func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
+			return context.WithValue(ctx, connContextKey{}, c)
+		},
 	}
 	// Register the shutdown hook before serving, so that no watch can miss the shutdown.
 	h.watches.shutdownContext(&s.http)

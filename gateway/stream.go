@@ -106,20 +106,20 @@ func (s *ndjsonStream) checkClientConnected() error {
 		s.mu.wroteSinceProbe = false
 		return nil
 	}
-	return s.writeLocked(jsonTemplate{skeleton: []byte(" ")}, true)
+	return s.writeLocked(lazyJSONLine{skeleton: []byte(" ")}, true)
 }
 
-func (s *ndjsonStream) sendItem(it kvstore.Item) error { return s.send(itemTemplate(it)) }
+func (s *ndjsonStream) sendItem(it kvstore.Item) error { return s.send(itemJSONLine(it)) }
 
 func (s *ndjsonStream) sendJSON(v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
-	return s.send(jsonTemplate{skeleton: append(b, '\n')})
+	return s.send(lazyJSONLine{skeleton: append(b, '\n')})
 }
 
-func (s *ndjsonStream) send(l jsonTemplate) error {
+func (s *ndjsonStream) send(l lazyJSONLine) error {
 	s.lines++
 	if s.r.Method == http.MethodHead {
 		return nil
@@ -136,7 +136,7 @@ func (s *ndjsonStream) send(l jsonTemplate) error {
 	return err
 }
 
-func (s *ndjsonStream) writeLocked(l jsonTemplate, flush bool) error {
+func (s *ndjsonStream) writeLocked(l lazyJSONLine, flush bool) error {
 	if !s.mu.headerSent && s.isCloseDelimited() {
 		setResetOnClose(s.conn, true)
 	}

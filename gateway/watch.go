@@ -84,7 +84,7 @@ func (c *call) handleWatch() error {
 		return errTooManyWatches
 	}
 	s := &eventStream{call: c}
-	ctx, end := s.startMonitors()
+	ctx, end := s.startKeepAliveAndCancellation()
 	for e, failed := range watcher.Watch(ctx, opts...) {
 		e.Cause = c.caller.Conceal(e.Cause)
 		err = cmp.Or(s.recheckAccess(), c.caller.Conceal(failed))
@@ -171,9 +171,9 @@ func (s *eventStream) waitForRevocation(ctx context.Context) {
 	s.updateWriteDeadline(run.Now().Add(disconnectProbeInterval), true)
 }
 
-// startMonitors starts the goroutines that send keep-alives and detect when the watch must end. The returned
+// startKeepAliveAndCancellation starts the goroutines that send keep-alives and detect when the watch must end. The returned
 // context is cancelled when the request ends, the client disconnects or loses permission, or the server shuts down.
-func (s *eventStream) startMonitors() (ctx context.Context, end func()) {
+func (s *eventStream) startKeepAliveAndCancellation() (ctx context.Context, end func()) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	server, _ := s.r.Context().Value(http.ServerContextKey).(shutdownNotifier)
 	// Clear the write deadline, because a watch may be idle for a long time. Each write sets its own deadline.
@@ -219,16 +219,16 @@ func (s *eventStream) sendKeepAlives(ctx context.Context) {
 			s.mu.Lock()
 			begun := s.mu.headerSent
 			s.mu.Unlock()
-			if begun && s.write(":", jsonTemplate{skeleton: []byte("\n")}) != nil {
+			if begun && s.write(":", lazyJSONLine{skeleton: []byte("\n")}) != nil {
 				return
 			}
 		}
 	}
 }
 
-// A freshnessEvent tells a watching client how up to date its data is. It is the payload of the caught_up and stale
+// A caughtUpOrStaleEvent tells a watching client how up to date its data is. It is the payload of the caught_up and stale
 // events. It carries an age instead of a time, because the client's clock may differ from the server's.
-type freshnessEvent struct {
+type caughtUpOrStaleEvent struct {
 	AgeMillis *int64 `json:"age_ms,omitempty"`
 	Error     string `json:"error,omitempty"`
 	Message   string `json:"message,omitempty"`
@@ -243,10 +243,10 @@ func (s *eventStream) send(e kvstore.Event) error {
 		defer s.releaseMemory(totalValueBytes(e.Item))
 		// A watch begins by sending the current values of its keys. Buffer those events until the caught_up event
 		// that ends them, and flush every later event at once.
-		return s.writeEvent(head, itemTemplate(e.Item), s.caughtUp)
+		return s.writeEvent(head, itemJSONLine(e.Item), s.caughtUp)
 	}
 	s.caughtUp = s.caughtUp || e.Kind == kvstore.CaughtUp
-	var p freshnessEvent
+	var p caughtUpOrStaleEvent
 	if !e.AsOf.IsZero() {
 		p.AgeMillis = new((run.Since(e.AsOf) + time.Millisecond - 1).Milliseconds())
 	}
@@ -258,17 +258,17 @@ func (s *eventStream) send(e kvstore.Event) error {
 	return s.write(head, jsonLine(p))
 }
 
-func jsonLine(v any) jsonTemplate {
+func jsonLine(v any) lazyJSONLine {
 	b, _ := json.Marshal(v) // cannot fail for this package's types
-	return jsonTemplate{skeleton: append(b, '\n')}
+	return lazyJSONLine{skeleton: append(b, '\n')}
 }
 
 // write sends and flushes one event or comment, with a timeout of Options.Patience.
-func (s *eventStream) write(head string, data jsonTemplate) error {
+func (s *eventStream) write(head string, data lazyJSONLine) error {
 	return s.writeEvent(head, data, true)
 }
 
-func (s *eventStream) writeEvent(head string, data jsonTemplate, flush bool) error {
+func (s *eventStream) writeEvent(head string, data lazyJSONLine, flush bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.mu.headerSent {

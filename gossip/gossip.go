@@ -182,7 +182,7 @@ func (g *Gossip) advanceClock(now time.Time) {
 func (g *Gossip) runGossipRound() {
 	g.self.heartbeat++
 	g.self.seen = g.now
-	g.evaluateProbes()
+	g.finishProbeRound()
 	g.expireSuspects()
 
 	first := g.nextProbeTarget()
@@ -275,10 +275,10 @@ func (g *Gossip) SetMeta(meta []byte) error {
 	return nil
 }
 
-// Greet returns the messages that introduce this node to the node at addr, as if that node were a seed.
-func (g *Gossip) Greet(now time.Time, addr string) []Message {
+// Greet returns the messages that introduce this node to the node at addrToPing, as if that node were a seed.
+func (g *Gossip) Greet(now time.Time, addrToPing string) []Message {
 	g.advanceClock(now)
-	g.send(addr, g.appendDigest(g.newMessage(kindPing, 0, ""), maxDigestBytes, nil))
+	g.send(addrToPing, g.appendDigest(g.newMessage(kindPing, 0, ""), maxDigestBytes, nil))
 	return g.takeOutgoing()
 }
 

@@ -46,7 +46,7 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 		return nil
 	}
 	if h.kind == kindAck {
-		g.adoptVersionFromDirectAck(&h)
+		g.correctMemberFromItsOwnAck(&h)
 	}
 	answer := kindDelta
 	if h.kind == kindPing || h.kind == kindPingRequest {
@@ -55,11 +55,11 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 
 	// Merging may raise this node's incarnation, which must appear in the reply's header. The header is therefore
 	// written last.
-	found := g.mergeAndAppendReply(nil, &h.from, h.kind)
+	found := g.mergeEntryAndAppendReply(nil, &h.from, h.kind)
 	g.markSenderAliveOrProbe(&h)
 	var e entry
 	for entries.readEntry(&e) {
-		found = g.mergeAndAppendReply(found, &e, h.kind)
+		found = g.mergeEntryAndAppendReply(found, &e, h.kind)
 	}
 
 	switch h.kind {
@@ -84,14 +84,14 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 	return g.takeOutgoing()
 }
 
-// adoptVersionFromDirectAck corrects this node's record of a member from the member's own reply to a probe. The
+// correctMemberFromItsOwnAck corrects this node's record of a member from the member's own reply to a probe. The
 // reply overrides gossip, even if the reply's incarnation and heartbeat are implausibly high, or lower than the
 // recorded values.
 //
 // Accepting lower values undoes forged gossip. The probe carried the recorded incarnation and heartbeat. If they
 // had been plausible, the member would have raised its own to refute them. A lower reply therefore shows that the
 // record was false.
-func (g *Gossip) adoptVersionFromDirectAck(h *header) {
+func (g *Gossip) correctMemberFromItsOwnAck(h *header) {
 	m := g.findMember(h.from.id)
 	v := h.from.version
 	if m == nil || m.nonce == 0 || m.nonce != h.nonce {
@@ -116,15 +116,15 @@ func (g *Gossip) markSenderAliveOrProbe(h *header) {
 	switch {
 	case m == nil:
 	case h.kind == kindPing && (h.from.incarnation != m.incarnation || string(h.from.addr) != m.addr):
-		g.probeToVerifyVersion(m, string(h.from.addr), m.version)
+		g.pingToVerifyGossip(m, string(h.from.addr), m.version)
 	case m.version == h.from.version:
 		g.markProbeAnswered(m)
 	}
 }
 
-// probeToVerifyVersion pings m to check doubtful gossip about it. The ping contains the claimed version, so that m
+// pingToVerifyGossip pings m to check doubtful gossip about it. The ping contains the claimed version, so that m
 // can refute the claim. The ping is sent to addr, because m's recorded address may be wrong too.
-func (g *Gossip) probeToVerifyVersion(m *member, addr string, claimed version) {
+func (g *Gossip) pingToVerifyGossip(m *member, addr string, claimed version) {
 	if g.clock.elapsed < m.nextVerifyAt {
 		return
 	}
@@ -134,12 +134,12 @@ func (g *Gossip) probeToVerifyVersion(m *member, addr string, claimed version) {
 	g.send(addr, appendEntry(g.newMessage(kindPing, m.nonce, ""), &claim, false))
 }
 
-// mergeAndAppendReply merges the received entry e, and appends to b what the sender should learn about that member.
+// mergeEntryAndAppendReply merges the received entry e, and appends to b what the sender should learn about that member.
 // To keep two nodes from replying to each other forever, each successive reply may contain less:
 //   - A ping is answered with newer versions, metadata, and requests for missing metadata.
 //   - A direct or indirect ack is answered with metadata and requests.
 //   - The answer to an ack (kindDelta) is answered with metadata only.
-func (g *Gossip) mergeAndAppendReply(b []byte, e *entry, k messageKind) []byte {
+func (g *Gossip) mergeEntryAndAppendReply(b []byte, e *entry, k messageKind) []byte {
 	rel := g.mergeEntry(e)
 	if rel == noReplyNeeded || len(b) > maxReplyBytes {
 		return b
@@ -150,7 +150,7 @@ func (g *Gossip) mergeAndAppendReply(b []byte, e *entry, k messageKind) []byte {
 		case k == kindDelta:
 			return b
 		case m == nil:
-			return appendMemberRequest(b, e.id)
+			return appendRequestForMemberState(b, e.id)
 		}
 		return appendEntry(b, m, false)
 	}
@@ -175,7 +175,7 @@ func (g *Gossip) mergeEntry(e *entry) mergeResult {
 	case !g.hasPlausibleVersion(m, e):
 		g.metrics.Rejected++
 		if m != nil {
-			g.probeToVerifyVersion(m, cmp.Or(string(e.addr), m.addr), e.version)
+			g.pingToVerifyGossip(m, cmp.Or(string(e.addr), m.addr), e.version)
 		}
 		return noReplyNeeded
 	case m == nil && !e.hasBody:

@@ -118,11 +118,12 @@ func appendHeader(b []byte, h *header) []byte {
 	return append(b, 0)
 }
 
-// appendEntry appends an entry with m's version. If withBody is set, the entry includes m's address and metadata.
-func appendEntry(b []byte, m *member, withBody bool) []byte {
+// appendEntry appends an entry with m's version. If withAddrAndMeta is set, the entry includes m's address and
+// metadata.
+func appendEntry(b []byte, m *member, withAddrAndMeta bool) []byte {
 	start := len(b)
 	flags := byte(m.state)
-	if withBody {
+	if withAddrAndMeta {
 		flags |= flagBody
 	}
 	b = append(b, 0, 0, flags)
@@ -130,7 +131,7 @@ func appendEntry(b []byte, m *member, withBody bool) []byte {
 	b = binary.BigEndian.AppendUint64(b, m.incarnation)
 	b = binary.AppendUvarint(b, m.heartbeat)
 	b = binary.AppendUvarint(b, m.bodyAt)
-	if withBody {
+	if withAddrAndMeta {
 		b = appendString(b, m.addr)
 		b = binary.BigEndian.AppendUint16(b, uint16(len(m.meta)))
 		b = append(b, m.meta...)
@@ -139,8 +140,8 @@ func appendEntry(b []byte, m *member, withBody bool) []byte {
 	return b
 }
 
-// appendMemberRequest appends an entry that asks for everything about id.
-func appendMemberRequest(b []byte, id []byte) []byte {
+// appendRequestForMemberState appends an entry that asks for everything about id.
+func appendRequestForMemberState(b []byte, id []byte) []byte {
 	b = append(b, 0, byte(1+1+len(id)+8+2), byte(Alive))
 	b = appendString(b, id)
 	return append(b, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)

@@ -122,9 +122,9 @@ func (g *Gossip) sendIndirectProbes() {
 	}
 }
 
-// evaluateProbes processes the pending probes at the end of a round. It drops the answered probes, keeps the
+// finishProbeRound processes the pending probes at the end of a round. It drops the answered probes, keeps the
 // unanswered ones for retry, and suspects members that have been silent for too long.
-func (g *Gossip) evaluateProbes() {
+func (g *Gossip) finishProbeRound() {
 	worse := g.health.lostTime || g.suspectedByPeer
 	g.health.lostTime = false
 	g.suspectedByPeer = false

@@ -59,7 +59,7 @@ type recordingTransport struct {
 // Recorders returns wrappers of cl that record its calls in the history. It returns nil if ctx shows that the
 // current call is already being recorded.
 func (t recordingTransport) Recorders(ctx context.Context, cl *client.Client) (kvstore.KV, kvstore.Mutator) {
-	if ctx == nil || ctx.Value(recordingContextKey{}) != nil {
+	if ctx == nil || ctx.Value(alreadyRecordingContextKey{}) != nil {
 		return nil, nil
 	}
 	r := callRecorder{c: t.c, kv: cl, read: t.read, write: t.write}

@@ -15,8 +15,11 @@ func (c *Cluster) LoseDisk(i int) {
 	c.PutDisk(i, vfs.NewMem(hashString(c.Seed, fmt.Sprint("disk", i, c.nodes[i].boots))))
 }
 
-// SlowDisk adds d to every disk sync of node i, replacing any earlier setting. Zero restores a healthy disk.
-func (c *Cluster) SlowDisk(i int, d time.Duration) { c.nodes[i].extraSyncDelay.Store(int64(d)) }
+// SlowDisk adds extraSyncDelay to every disk sync of node i, replacing any earlier setting. Zero restores a healthy
+// disk.
+func (c *Cluster) SlowDisk(i int, extraSyncDelay time.Duration) {
+	c.nodes[i].extraSyncDelay.Store(int64(extraSyncDelay))
+}
 
 // simulateDiskOp traces and delays a disk operation. It fails the operation if the node has crashed.
 func (n *Node) simulateDiskOp(op vfs.Op, b *nodeProcess) error {

@@ -18,14 +18,14 @@ const mergeCases = 20_000
 // different values on different nodes.
 func CheckMerge(t testing.TB, merge func(a, b []byte) []byte, randomValue func(r *rand.Rand) []byte) {
 	t.Helper()
-	if found := mergeCounterExample(merge, randomValue); found != "" {
+	if found := findMergeLawViolation(merge, randomValue); found != "" {
 		t.Errorf("kvtest: the merge function is not fit for kvstore.MergeFunc:\n%s", found)
 	}
 }
 
-// mergeCounterExample describes the shortest input found for which merge violates a required property, or returns
+// findMergeLawViolation describes the shortest input found for which merge violates a required property, or returns
 // "".
-func mergeCounterExample(merge func(a, b []byte) []byte, randomValue func(r *rand.Rand) []byte) string {
+func findMergeLawViolation(merge func(a, b []byte) []byte, randomValue func(r *rand.Rand) []byte) string {
 	m := mergeChecker{merge: merge}
 	r := rand.New(rand.NewPCG(1, 2))
 	pool := [][]byte{}
@@ -59,18 +59,18 @@ type mergeChecker struct {
 }
 
 func (m *mergeChecker) checkLaws(a, b, c []byte) {
-	ab := m.mergeCopies(a, b)
-	ba := m.mergeCopies(b, a)
+	ab := m.mergeAndCheckInputsUnchanged(a, b)
+	ba := m.mergeAndCheckInputsUnchanged(b, a)
 	m.expectEqual("not commutative", "merge(a, b)", ab, "merge(b, a)", ba, a, b, nil)
-	m.expectEqual("not idempotent", "merge(a, a)", m.mergeCopies(a, a), "a", a, a, nil, nil)
-	m.expectEqual("not idempotent", "merge(merge(a, b), b)", m.mergeCopies(ab, b), "merge(a, b)", ab, a, b, nil)
-	m.expectEqual("not associative", "merge(merge(a, b), c)", m.mergeCopies(ab, c),
-		"merge(a, merge(b, c))", m.mergeCopies(a, m.mergeCopies(b, c)), a, b, c)
+	m.expectEqual("not idempotent", "merge(a, a)", m.mergeAndCheckInputsUnchanged(a, a), "a", a, a, nil, nil)
+	m.expectEqual("not idempotent", "merge(merge(a, b), b)", m.mergeAndCheckInputsUnchanged(ab, b), "merge(a, b)", ab, a, b, nil)
+	m.expectEqual("not associative", "merge(merge(a, b), c)", m.mergeAndCheckInputsUnchanged(ab, c),
+		"merge(a, merge(b, c))", m.mergeAndCheckInputsUnchanged(a, m.mergeAndCheckInputsUnchanged(b, c)), a, b, c)
 }
 
-// mergeCopies merges copies of a and b, and returns a copy of the result. It records a counter-example if the
+// mergeAndCheckInputsUnchanged merges copies of a and b, and returns a copy of the result. It records a counter-example if the
 // function modifies its arguments.
-func (m *mergeChecker) mergeCopies(a, b []byte) []byte {
+func (m *mergeChecker) mergeAndCheckInputsUnchanged(a, b []byte) []byte {
 	x := bytes.Clone(a)
 	y := bytes.Clone(b)
 	out := bytes.Clone(m.merge(x, y))

@@ -39,7 +39,7 @@ func TestCheckMerge(t *testing.T) {
 		"idempotent":  func(a, b []byte) []byte { c := slices.Concat(a, b); slices.Sort(c); return c },
 		"modifies":    func(a, b []byte) []byte { return append(a[:0], union(a, b)...) },
 	} {
-		require.Contains(t, mergeCounterExample(merge, letters), law)
+		require.Contains(t, findMergeLawViolation(merge, letters), law)
 	}
 	// Each letter beats one of the others.
 	beats := func(a, b []byte) []byte {
@@ -49,7 +49,7 @@ func TestCheckMerge(t *testing.T) {
 		return b
 	}
 	letter := func(r *rand.Rand) []byte { return []byte{byte('a' + r.IntN(3))} }
-	require.Contains(t, mergeCounterExample(beats, letter), "associative")
+	require.Contains(t, findMergeLawViolation(beats, letter), "associative")
 	require.Equal(t, "it is not commutative\n  a = \"a\"\n  b = \"\"\n  merge(a, b) = \"a\"\n  merge(b, a) = \"\"",
-		mergeCounterExample(func(a, b []byte) []byte { return a }, func(r *rand.Rand) []byte { return []byte("a")[:r.IntN(2)] }))
+		findMergeLawViolation(func(a, b []byte) []byte { return a }, func(r *rand.Rand) []byte { return []byte("a")[:r.IntN(2)] }))
 }

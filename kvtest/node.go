@@ -75,7 +75,7 @@ func (b *nodeProcess) advanceCrashCountdown() {
 	}
 }
 
-// A endpointCapturingTransport remembers the endpoint that it opened, so that Crash can close it.
+// An endpointCapturingTransport remembers the endpoint that it opened, so that Crash can close it.
 type endpointCapturingTransport struct {
 	transport.Transport
 	opened transport.Endpoint

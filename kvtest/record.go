@@ -35,8 +35,8 @@ type callRecorder struct {
 // noNode is the Op.Node of a call that was not made through a Node.
 const noNode = -1
 
-// recordingContextKey is the context key that marks a call as already being recorded.
-type recordingContextKey struct{}
+// alreadyRecordingContextKey is the context key that marks a call as already being recorded.
+type alreadyRecordingContextKey struct{}
 
 func (r callRecorder) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
 	op := r.newOp(ctx, check.Get, key, parseCallOptions(opts))
@@ -210,13 +210,13 @@ func (r callRecorder) newOp(ctx context.Context, kind check.Kind, key string, ca
 	if ctx != nil {
 		op.Client, _ = ctx.Value(clientContextKey{}).(int)
 		op.Session, _ = ctx.Value(sessionContextKey{}).(bool)
-		op.nested = ctx.Value(recordingContextKey{}) != nil
+		op.nested = ctx.Value(alreadyRecordingContextKey{}) != nil
 	}
 	level := cmp.Or(call.Level, r.write)
 	if kind == check.Get {
 		level = cmp.Or(call.Level, r.read)
 	}
-	op.Strict = quorumsIntersect(level) && !call.Sloppy
+	op.Strict = hasOverlappingQuorums(level) && !call.Sloppy
 	op.Strong = level == kvstore.Strong && call.Replaces == nil && !call.Sloppy
 	if call.IfUnchanged != nil {
 		seen := call.IfUnchanged.Clock()
@@ -238,7 +238,7 @@ func (r callRecorder) runOp(ctx context.Context, op *pendingOp, fn func(context.
 	case ctx == nil:
 		err = fn(ctx, r.kv)
 	default:
-		err = fn(context.WithValue(ctx, recordingContextKey{}, true), r.kv)
+		err = fn(context.WithValue(ctx, alreadyRecordingContextKey{}, true), r.kv)
 	}
 	op.End = r.c.Now()
 	op.setOutcome(err)
@@ -303,8 +303,8 @@ func outcomeOf(err error) check.Outcome {
 	}[kvstore.OutcomeOf(err)]
 }
 
-// quorumsIntersect reports whether any two quorums of consistency level l overlap. It treats Default as Quorum.
-func quorumsIntersect(l kvstore.Consistency) bool {
+// hasOverlappingQuorums reports whether any two quorums of consistency level l overlap. It treats Default as Quorum.
+func hasOverlappingQuorums(l kvstore.Consistency) bool {
 	return l == kvstore.Default || l == kvstore.Quorum || l == kvstore.All || l == kvstore.EachQuorum || l == kvstore.Strong
 }
 

@@ -46,22 +46,22 @@ func init() {
 // tortureSeeds multiplies the number of seeds if KVSTORE_TORTURE is set.
 const tortureSeeds = 100
 
-// Seeds runs test as a subtest for each seed from 1 to n. The flag -kvtest.seeds overrides n, KVSTORE_TORTURE=1
-// multiplies it, and -kvtest.seed runs a single seed. The flags are also available as -seeds and -seed, unless the
-// program defines these names itself.
-func Seeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
+// Seeds runs test as a subtest for each seed from 1 to seedCount. The flag -kvtest.seeds overrides seedCount,
+// KVSTORE_TORTURE=1 multiplies it, and -kvtest.seed runs a single seed. The flags are also available as -seeds and
+// -seed, unless the program defines these names itself.
+func Seeds(t *testing.T, seedCount int, test func(t *testing.T, seed uint64)) {
 	t.Helper()
 	if *seedFlag != 0 {
 		test(t, *seedFlag)
 		return
 	}
 	if os.Getenv("KVSTORE_TORTURE") != "" {
-		n *= tortureSeeds
+		seedCount *= tortureSeeds
 	}
 	if *seedsFlag > 0 {
-		n = *seedsFlag
+		seedCount = *seedsFlag
 	}
-	for seed := uint64(1); seed <= uint64(n); seed++ {
+	for seed := uint64(1); seed <= uint64(seedCount); seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { test(t, seed) })
 	}
 }

@@ -22,7 +22,7 @@ type faultInjector struct {
 	flapping, flapsLeft int
 }
 
-// Storm injects random faults for the duration d:
+// Storm injects random faults for the given duration:
 //   - nodes crash, stop, freeze and restart
 //   - partitions and one-way cuts appear and heal, and a node's links flap
 //   - clocks jump and drift within Options.MaxClockOffset
@@ -34,11 +34,11 @@ type faultInjector struct {
 // are running, but the cluster may still need Settle.
 //
 // The faults are determined by the cluster's seed and the number of earlier Storm calls.
-func (c *Cluster) Storm(d time.Duration) {
+func (c *Cluster) Storm(injectFaultsFor time.Duration) {
 	c.T.Helper()
 	s := &faultInjector{Rand: rand.New(rand.NewPCG(c.Seed, 0x5702+c.storms)), c: c, isolated: map[int]bool{}}
 	c.storms++
-	for end := c.Now() + d; ; {
+	for end := c.Now() + injectFaultsFor; ; {
 		pause := time.Duration(s.ExpFloat64() * float64(400*time.Millisecond))
 		if c.Now()+pause >= end {
 			time.Sleep(end - c.Now())
@@ -75,18 +75,18 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 	}
 	switch p := s.IntN(100); {
 	case p < 15:
-		if c.nodes[i].Runs() && s.mayDisrupt(i) {
+		if c.nodes[i].Runs() && s.mayDisruptNode(i) {
 			c.Crash(i)
 			return "crash"
 		}
 	case p < 17:
-		if s.flapsLeft == 0 && s.mayDisrupt(i) {
+		if s.flapsLeft == 0 && s.mayDisruptNode(i) {
 			s.flapping = i
 			s.flapsLeft = 2 * (2 + s.IntN(6))
 			return "flapping"
 		}
 	case p < 22:
-		if c.nodes[i].Runs() && s.mayDisrupt(i) {
+		if c.nodes[i].Runs() && s.mayDisruptNode(i) {
 			c.Stop(i)
 			return "stop"
 		}
@@ -102,7 +102,7 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 			return "partition"
 		}
 	case p < 62:
-		if j := s.IntN(len(c.nodes)); j != i && s.mayDisrupt(i) {
+		if j := s.IntN(len(c.nodes)); j != i && s.mayDisruptNode(i) {
 			s.isolated[i] = true
 			c.Cut(i, j)
 			return "one-way cut"
@@ -181,7 +181,7 @@ func (s *faultInjector) powerCycleAllNodes() {
 	}
 }
 
-// partitionMinority isolates a random minority of the nodes if mayDisrupt allows it, and reports whether it did.
+// partitionMinority isolates a random minority of the nodes if mayDisruptNode allows it, and reports whether it did.
 func (s *faultInjector) partitionMinority() (injected bool) {
 	if len(s.c.nodes) < 3 {
 		return false // A minority needs a cluster of at least three nodes.
@@ -189,7 +189,7 @@ func (s *faultInjector) partitionMinority() (injected bool) {
 	order := s.Perm(len(s.c.nodes))
 	minority := order[:1+s.IntN((len(order)-1)/2)]
 	for _, i := range minority {
-		if !s.mayDisrupt(i) {
+		if !s.mayDisruptNode(i) {
 			return false
 		}
 	}
@@ -201,9 +201,9 @@ func (s *faultInjector) partitionMinority() (injected bool) {
 	return true
 }
 
-// mayDisrupt reports whether Storm may inject a fault into node i. It returns true if a majority of the nodes would
+// mayDisruptNode reports whether Storm may inject a fault into node i. It returns true if a majority of the nodes would
 // stay healthy. Otherwise it returns true with a probability of 5%.
-func (s *faultInjector) mayDisrupt(i int) bool {
+func (s *faultInjector) mayDisruptNode(i int) bool {
 	harmed := 1
 	all := 0
 	for j, n := range s.c.nodes {

@@ -33,14 +33,14 @@ func (t *trace) add(at time.Duration, format string, args ...any) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if at != t.mu.at {
-		t.hashPendingLocked()
+		t.hashBufferedEventsLocked()
 		t.mu.at = at
 	}
 	t.mu.instant = append(t.mu.instant, event)
 }
 
-// hashPendingLocked sorts the buffered events of one instant and adds them to the hash.
-func (t *trace) hashPendingLocked() {
+// hashBufferedEventsLocked sorts the buffered events of one instant and adds them to the hash.
+func (t *trace) hashBufferedEventsLocked() {
 	slices.Sort(t.mu.instant)
 	for _, e := range t.mu.instant {
 		t.mu.hash = splitMix64(t.mu.hash ^ hashString(uint64(t.mu.at), e))
@@ -54,7 +54,7 @@ func (t *trace) hashPendingLocked() {
 func (t *trace) sum() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.hashPendingLocked()
+	t.hashBufferedEventsLocked()
 	return t.mu.hash
 }
 

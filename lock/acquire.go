@@ -99,7 +99,7 @@ func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Durat
 	}
 	l, err := c.tryLockIfNoWaiters(ctx)
 	if err == errHasWaiters {
-		err = c.readHolderAsError(ctx)
+		err = c.buildLockHeldError(ctx)
 	}
 	if err != nil {
 		return nil, c.abandonAcquire(ctx, err)
@@ -118,7 +118,7 @@ type contender struct {
 	// waiter later times out near the head, the queue is moving but is too long.
 	wasFarFromHead bool
 
-	queueAhead precedingQueue
+	queueAhead earlierWaiterQueue
 	// queueCheckFailures counts the consecutive errors while checking whether this waiter is next in line. After two,
 	// the waiter tries for the lock regardless.
 	queueCheckFailures int
@@ -184,9 +184,9 @@ func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
 	return c.tryLock(ctx)
 }
 
-// readHolderAsError builds the ErrHeld that Try returns. It reads the lock's key, so that the error can include the
+// buildLockHeldError builds the ErrHeld that Try returns. It reads the lock's key, so that the error can include the
 // lock's current item.
-func (c *contender) readHolderAsError(ctx context.Context) error {
+func (c *contender) buildLockHeldError(ctx context.Context) error {
 	it, err := c.kv.Get(ctx, c.name, kvstore.Strong)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
 		return err
@@ -203,7 +203,7 @@ func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 	var condition kvstore.PutOption = kvstore.IfAbsent
 	for attempt := 0; ; attempt++ {
 		sent := readClocks()
-		version, err := c.writeLock(ctx, condition)
+		version, err := c.sendAcquireWrite(ctx, condition)
 		found, refused := conflictingItem(err)
 		switch {
 		case err == nil && sent.age() < c.ttl/2:
@@ -234,7 +234,7 @@ func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 
 // checkCanWriteLock returns an error if ctx has ended, or if it cannot confirm that the KV respects write conditions.
 func (c *contender) checkCanWriteLock(ctx context.Context) error {
-	err := run.ContextErr(ctx)
+	err := run.TranslateContextErr(ctx)
 	if err == nil && !c.conditionsChecked {
 		err = c.checkKVSupportsConditions(ctx)
 		c.conditionsChecked = err == nil
@@ -242,12 +242,12 @@ func (c *contender) checkCanWriteLock(ctx context.Context) error {
 	return err
 }
 
-// writeLock sends one conditional write to take the lock, and records whether its outcome is unknown.
-func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
+// sendAcquireWrite sends one conditional write to take the lock, and records whether its outcome is unknown.
+func (c *contender) sendAcquireWrite(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
 	if err := c.checkCanWriteLock(ctx); err != nil {
 		return kvstore.Version{}, err
 	}
-	version, err := c.putWithDelayedCancel(ctx, condition)
+	version, err := c.putLockKeyWithGracePeriod(ctx, condition)
 	if kvstore.OutcomeOf(err) == kvstore.Unknown {
 		c.mayHoldLock = true
 		c.writeInFlight = ctx.Err() == context.Canceled && !c.didWriteReachNode(err)
@@ -255,12 +255,12 @@ func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) 
 	return version, err
 }
 
-// putWithDelayedCancel writes the lock's key. If ctx is cancelled, the write gets a short grace period to finish.
+// putLockKeyWithGracePeriod writes the lock's key. If ctx is cancelled, the write gets a short grace period to finish.
 //
 // A cancelled Acquire deletes the key to undo its write. Without the grace period, a remote client's delete could
 // arrive before the write, and the lock would stay taken. An expired deadline needs no grace period, because the
 // node enforces the deadline too.
-func (c *contender) putWithDelayedCancel(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
+func (c *contender) putLockKeyWithGracePeriod(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
 	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded || ctx.Done() == nil {
 		return c.put(ctx, 0, condition)
 	}

@@ -25,7 +25,7 @@ type queueJoinLimiterKey struct {
 	name string
 }
 
-// An queueJoinLimiter lets at most maxConcurrentJoins callers join one lock's queue at a time. The first caller bypasses the
+// A queueJoinLimiter lets at most maxConcurrentJoins callers join one lock's queue at a time. The first caller bypasses the
 // semaphore, so that an uncontended lock need not allocate one.
 type queueJoinLimiter struct {
 	key     queueJoinLimiterKey

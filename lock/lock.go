@@ -203,7 +203,7 @@ func (l *Lock) Release(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	err := l.deleteKeyOnce(ctx, version)
+	err := l.deleteKeyUnlessReleased(ctx, version)
 	// After Acquire, the holder leaves the queue of waiters in the background, which takes at most cleanupTimeout.
 	// Wait for that even if ctx has ended, because a leftover entry would block the next Acquire.
 	if l.leftQueue != nil {
@@ -215,8 +215,8 @@ func (l *Lock) Release(ctx context.Context) error {
 	return err
 }
 
-// deleteKeyOnce deletes the lock's key, unless an earlier call has already done so.
-func (l *Lock) deleteKeyOnce(ctx context.Context, version kvstore.Version) error {
+// deleteKeyUnlessReleased deletes the lock's key, unless an earlier call has already done so.
+func (l *Lock) deleteKeyUnlessReleased(ctx context.Context, version kvstore.Version) error {
 	if err := l.releasing.LockWithDeadline(ctx, run.Forever); err != nil {
 		return err
 	}

@@ -8,26 +8,26 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// isOverflowMarker reports whether an item is a wait queue without entries.
+// isEmptyQueueMarker reports whether an item is a wait queue without entries.
 //
 // Waiters that do not fit in a lock's front queue wait in overflow queues (segments). The front
 // queue is then kept even when empty, as a marker that tells new callers to line up behind the remaining waiters.
 // Versions up to 0.6.0 ignore the marker.
-func isOverflowMarker(it kvstore.Item) bool {
+func isEmptyQueueMarker(it kvstore.Item) bool {
 	return isQueue(it) && !bytes.Contains(it.Value, newline)
 }
 
-// renewOverflowMarkerIfDue keeps the lock's front queue from expiring while it is empty, and recreates it if it
+// renewEmptyQueueIfDue keeps the lock's front queue from expiring while it is empty, and recreates it if it
 // is missing. The empty queue is a marker: it tells new callers to line up behind the waiters that did not fit into
 // it earlier.
 //
 // A queue with entries is not renewed, since its waiters may be dead. Errors are ignored, because the next waiter
 // tries again.
-func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
+func (q *queue) renewEmptyQueueIfDue(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	isDue := func(it kvstore.Item) bool {
-		return !it.Found() || (isOverflowMarker(it) && it.Expires.Sub(run.Now()) < q.ttl*2/3)
+		return !it.Found() || (isEmptyQueueMarker(it) && it.Expires.Sub(run.Now()) < q.ttl*2/3)
 	}
 	current, _ := q.lock.kv.Get(ctx, q.name, kvstore.Quorum)
 	if !isDue(current) {
@@ -41,11 +41,11 @@ func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
 	})
 }
 
-// deleteOverflowMarker deletes the lock's front queue if it is empty. The empty queue was kept as a marker that
+// deleteIfEmpty deletes the lock's front queue if it is empty. The empty queue was kept as a marker that
 // more waiters were queued under other keys. Errors are ignored, because the queue expires anyway.
-func (q *queue) deleteOverflowMarker(ctx context.Context) {
+func (q *queue) deleteIfEmpty(ctx context.Context) {
 	_ = q.update(ctx, false, func(it kvstore.Item) ([]queueEntry, error) {
-		if !isOverflowMarker(it) {
+		if !isEmptyQueueMarker(it) {
 			return nil, errUnchanged
 		}
 		return nil, kvstore.DeleteKey

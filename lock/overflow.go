@@ -37,11 +37,11 @@ const (
 // A hand-over changes one queue and wakes only the waiters in it, so its cost does not depend on the backlog.
 type overflowQueue struct {
 	lock             *lockKey
-	sequenceNumber   int64
+	arrivalNumber    int64
 	counterRenewedAt time.Time
 }
 
-func (o *overflowQueue) sequenceCounterKey() string {
+func (o *overflowQueue) arrivalCounterKey() string {
 	return o.lock.nameWithSuffix(queueSuffix + ".next")
 }
 
@@ -54,53 +54,53 @@ func (o *overflowQueue) queueName(index int64) string {
 }
 
 // segmentIndex returns the index of the waiter's own segment.
-func (o *overflowQueue) segmentIndex() int64 { return o.sequenceNumber / segmentSize }
+func (o *overflowQueue) segmentIndex() int64 { return o.arrivalNumber / segmentSize }
 
-// takeSequenceNumber increments the shared counter to get this waiter's sequence number. It returns the segment
+// takeArrivalNumber increments the shared counter to get this waiter's sequence number. It returns the segment
 // that the waiter must now join, and the updated counter.
-func (o *overflowQueue) takeSequenceNumber(ctx context.Context) (*queue, kvstore.Item, error) {
-	counter, err := o.updateSequenceCounter(ctx, func(next int64) int64 { return next + 1 })
+func (o *overflowQueue) takeArrivalNumber(ctx context.Context) (*queue, kvstore.Item, error) {
+	counter, err := o.updateArrivalCounter(ctx, func(next int64) int64 { return next + 1 })
 	if err != nil {
 		return nil, counter, err
 	}
-	next, err := decodeSequenceCounter(counter)
+	next, err := decodeArrivalCounter(counter)
 	if err != nil {
 		return nil, counter, err
 	}
-	o.sequenceNumber = next - 1
+	o.arrivalNumber = next - 1
 	// The entry must be unique, but sequence numbers repeat if their counter is reset. A short prefix of the
 	// waiter's random ID distinguishes waiters with the same number.
 	self := queueEntry{ticket: uint64(next), contender: o.lock.contenderID()[:8]}
 	segment := &queue{lock: o.lock, name: o.queueName(o.segmentIndex()), self: self, ttl: maxQueueTTL}
-	segment.waitersAhead = int(o.sequenceNumber % segmentSize) // This is an estimate until the waiter has read the segment.
+	segment.waitersAhead = int(o.arrivalNumber % segmentSize) // This is an estimate until the waiter has read the segment.
 	return segment, counter, nil
 }
 
-// renewSequenceCounterIfDue extends the TTL of the counter that numbers a lock's waiters. Otherwise the counter could
+// renewArrivalCounterIfDue extends the TTL of the counter that numbers a lock's waiters. Otherwise the counter could
 // expire during a long wait in which no new waiter increments it.
-func (o *overflowQueue) renewSequenceCounterIfDue(ctx context.Context) {
+func (o *overflowQueue) renewArrivalCounterIfDue(ctx context.Context) {
 	if run.Since(o.counterRenewedAt) < counterTTL/3 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	// After an error the renewal is still due, so the next call retries it.
-	_, _ = o.updateSequenceCounter(ctx, func(next int64) int64 { return max(next, o.sequenceNumber+1) })
+	_, _ = o.updateArrivalCounter(ctx, func(next int64) int64 { return max(next, o.arrivalNumber+1) })
 }
 
-// readSequenceCounter reads the counter that numbers the lock's waiters. If the key is absent, it returns a zero Item and
+// readArrivalCounter reads the counter that numbers the lock's waiters. If the key is absent, it returns a zero Item and
 // no error.
-func (o *overflowQueue) readSequenceCounter(ctx context.Context) (kvstore.Item, error) {
-	counter, err := o.lock.kv.Get(ctx, o.sequenceCounterKey(), kvstore.Quorum)
+func (o *overflowQueue) readArrivalCounter(ctx context.Context) (kvstore.Item, error) {
+	counter, err := o.lock.kv.Get(ctx, o.arrivalCounterKey(), kvstore.Quorum)
 	if errors.Is(err, kvstore.ErrNotFound) {
 		return kvstore.Item{}, nil
 	}
 	return counter, err
 }
 
-func (o *overflowQueue) updateSequenceCounter(ctx context.Context, change func(next int64) int64) (kvstore.Item, error) {
-	counter, err := o.lock.kv.Update(ctx, o.sequenceCounterKey(), func(it kvstore.Item) ([]byte, error) {
-		next, err := decodeSequenceCounter(it)
+func (o *overflowQueue) updateArrivalCounter(ctx context.Context, change func(next int64) int64) (kvstore.Item, error) {
+	counter, err := o.lock.kv.Update(ctx, o.arrivalCounterKey(), func(it kvstore.Item) ([]byte, error) {
+		next, err := decodeArrivalCounter(it)
 		if err != nil {
 			return nil, err
 		}
@@ -112,10 +112,10 @@ func (o *overflowQueue) updateSequenceCounter(ctx context.Context, change func(n
 	return counter, err
 }
 
-// deleteSequenceCounterIfIdle deletes the overflow queue's sequence counter if that queue has no waiters left. New callers
+// deleteArrivalCounterIfIdle deletes the overflow queue's sequence counter if that queue has no waiters left. New callers
 // then join the front queue again. It returns false if it finds waiters.
-func (o *overflowQueue) deleteSequenceCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
-	next, _ := decodeSequenceCounter(counter) // An invalid counter is treated as absent.
+func (o *overflowQueue) deleteArrivalCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
+	next, _ := decodeArrivalCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
 		return true
 	}
@@ -124,7 +124,7 @@ func (o *overflowQueue) deleteSequenceCounterIfIdle(ctx context.Context, counter
 		return false
 	}
 	if err == nil {
-		err = o.lock.kv.Delete(ctx, o.sequenceCounterKey(), kvstore.IfUnchanged(counter.Version))
+		err = o.lock.kv.Delete(ctx, o.arrivalCounterKey(), kvstore.IfUnchanged(counter.Version))
 	}
 	newer, _ := conflictingItem(err)
 	return !newer.Found()
@@ -156,8 +156,8 @@ func (o *overflowQueue) findLastQueueSegment(ctx context.Context, low, high int6
 
 var errNotACounter = errors.New("lock: the key of the queue's counter has another value")
 
-// decodeSequenceCounter returns the next waiter's sequence number, which is 0 if there is no counter.
-func decodeSequenceCounter(it kvstore.Item) (int64, error) {
+// decodeArrivalCounter returns the next waiter's sequence number, which is 0 if there is no counter.
+func decodeArrivalCounter(it kvstore.Item) (int64, error) {
 	if !it.Found() {
 		return 0, nil
 	}

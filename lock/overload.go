@@ -67,7 +67,7 @@ func (c *contender) leaveQueueAndWaitUntilEmpty(ctx context.Context) error {
 	defer cancel()
 	c.leave(cleanup)
 	c.queuePosition = newQueuePosition(c.lockKey)
-	c.queueAhead = precedingQueue{}
+	c.queueAhead = earlierWaiterQueue{}
 	c.wasFarFromHead = false
 	for {
 		// Poll the queue's key. A watch would have to be notified every time the lock changes hands.

@@ -36,13 +36,13 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
-	counter, err := p.overflow.readSequenceCounter(ctx)
+	counter, err := p.overflow.readArrivalCounter(ctx)
 	if err != nil {
 		// The read fails if the store is unavailable, or if the lock's name is too long to form the counter's key.
 		// In both cases, assume that nobody waits in the overflow queue.
 		return
 	}
-	next, _ := decodeSequenceCounter(counter) // An invalid counter is treated as absent.
+	next, _ := decodeArrivalCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
 		return
 	}
@@ -51,7 +51,7 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	if !p.front.mayHaveOverflow {
 		// The front queue was not seen to be nearly full, so the overflow queue's counter may be left over from
 		// waiters that died. Join the overflow queue only if it really has waiters.
-		idle := p.overflow.deleteSequenceCounterIfIdle(ctx, counter)
+		idle := p.overflow.deleteArrivalCounterIfIdle(ctx, counter)
 		p.front.full = !idle
 	}
 }
@@ -63,7 +63,7 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	p.leave(ctx)
 	p.queue = p.front
 	p.joined = true
-	segment, counter, err := p.overflow.takeSequenceNumber(ctx)
+	segment, counter, err := p.overflow.takeArrivalNumber(ctx)
 	if err == nil {
 		p.queue = segment
 		p.front.mayHaveOverflow = true
@@ -106,7 +106,7 @@ func (p *queuePosition) joinOrRenewQueue(ctx context.Context) {
 	if !p.isInOverflowSegment() || !renewal || p.queue.waitersAhead > 0 {
 		return
 	}
-	p.overflow.renewSequenceCounterIfDue(ctx)
+	p.overflow.renewArrivalCounterIfDue(ctx)
 	if p.queue.serving {
 		// This waiter is next in line, so treat it as the head of the front queue and add it there too. Callers
 		// running release 0.6.0 or older see only the front queue, and could otherwise keep overtaking it.
@@ -124,18 +124,18 @@ func (p *queuePosition) leave(ctx context.Context) {
 		emptied = p.queue.leave(ctx)
 	}
 	if emptied && p.front.mayHaveOverflow {
-		counter, err := p.overflow.readSequenceCounter(ctx)
+		counter, err := p.overflow.readArrivalCounter(ctx)
 		if err != nil {
 			return // The queue's keys have TTLs, so the cleanup can be skipped.
 		}
-		idle := p.overflow.deleteSequenceCounterIfIdle(ctx, counter)
+		idle := p.overflow.deleteArrivalCounterIfIdle(ctx, counter)
 		if idle {
-			p.front.deleteOverflowMarker(ctx)
+			p.front.deleteIfEmpty(ctx)
 			return
 		}
 	}
 	if p.isInOverflowSegment() && p.queue.serving && p.queue.waitersAhead == 0 {
-		p.front.renewOverflowMarkerIfDue(ctx)
+		p.front.renewEmptyQueueIfDue(ctx)
 	}
 }
 

@@ -14,8 +14,8 @@ import (
 const reentryGracePeriod = 2 * maxBackoff
 
 // A long line of waiters for a lock is split into several queues: the front queue, followed by overflow segments. A
-// precedingQueue is the last observed state of the nearest non-empty queue ahead of a waiter's own.
-type precedingQueue struct {
+// earlierWaiterQueue is the last observed state of the nearest non-empty queue ahead of a waiter's own.
+type earlierWaiterQueue struct {
 	queueFlags
 	index int64
 	// waiters counts the entries in the preceding queue that are ahead of this contender.
@@ -25,16 +25,18 @@ type precedingQueue struct {
 
 // hasProbablyExpired reports whether the queue's last known expiry time has passed or is very near. A live waiter
 // would have renewed the TTL long before.
-func (p precedingQueue) hasProbablyExpired() bool { return p.expires.Sub(run.Now()) < minQueueTTL/3 }
+func (p earlierWaiterQueue) hasProbablyExpired() bool {
+	return p.expires.Sub(run.Now()) < minQueueTTL/3
+}
 
-// awaitQueuesAhead waits until all earlier waiters for the lock are gone, and reports whether to try the lock now.
+// awaitEarlierWaiters waits until all earlier waiters for the lock are gone, and reports whether to try the lock now.
 //
 // A lock's waiters are stored in a series of queues. In each queue behind the front one, the first waiter calls
 // this method. It returns early if that waiter must update its own queue, for example to renew the TTL.
-func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
+func (c *contender) awaitEarlierWaiters(ctx context.Context) (shouldTryLock bool) {
 	q := c.queue
 	last := c.queueAhead
-	exists, err := c.findQueueAhead(ctx, frontIndex)
+	exists, err := c.findEarlierWaiters(ctx, frontIndex)
 	if errors.Is(err, kvstore.ErrClosed) {
 		return true // Stop waiting. The next attempt to take the lock fails with ErrClosed too.
 	}
@@ -44,14 +46,14 @@ func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
 	interrupted := c.queueCheckFailures > 0
 	c.queueCheckFailures = 0
 	if !exists {
-		c.queueAhead = precedingQueue{}
+		c.queueAhead = earlierWaiterQueue{}
 		if last.waiters > 1 || interrupted {
 			if last.serving && !q.rebuilt && last.hasProbablyExpired() {
 				// The queue ahead has probably expired because a process crashed. That process may have left dead
 				// waiters in this queue too. Evict all other waiters, and let the live ones rejoin.
 				//
 				// Evict them now, because the next call will no longer know about the expired queue.
-				q.evictOtherWaiters(ctx)
+				q.forceOtherWaitersToRejoin(ctx)
 			}
 			// The queue ahead is gone, but may still have had waiters: its key has probably expired. Give those
 			// waiters time to rejoin instead of overtaking them.
@@ -62,7 +64,7 @@ func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
 		return true
 	}
 	if c.suspectsDeadWaiters() {
-		q.evictOtherWaiters(ctx)
+		q.forceOtherWaitersToRejoin(ctx)
 		return false
 	}
 	if c.shouldInheritOverloadFlag() {
@@ -70,29 +72,29 @@ func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
 		c.joinOrRenewQueue(ctx)
 		return false
 	}
-	drained := c.watchQueueAhead(ctx)
+	drained := c.watchEarlierWaiters(ctx)
 	if drained {
 		// The last waiter of the watched queue has had its turn. This contender is next, unless there are waiters
 		// in a queue between the watched queue and its own.
-		exists, err = c.findQueueAhead(ctx, c.queueAhead.index+1)
+		exists, err = c.findEarlierWaiters(ctx, c.queueAhead.index+1)
 		q.serving = !exists && err == nil
 	}
 	return q.serving
 }
 
-// findQueueAhead looks for the nearest queue of waiters ahead of this contender's queue, and stores its state in
+// findEarlierWaiters looks for the nearest queue of waiters ahead of this contender's queue, and stores its state in
 // c.queueAhead. The search goes back as far as the queue at minQueueIndex.
-func (c *contender) findQueueAhead(ctx context.Context, minQueueIndex int64) (found bool, err error) {
+func (c *contender) findEarlierWaiters(ctx context.Context, minQueueIndex int64) (found bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, maxQueueTTL/2)
 	defer cancel()
 	index, it, err := c.overflow.findLastQueueSegment(ctx, minQueueIndex, c.overflow.segmentIndex()-1)
-	return c.rememberQueueIfAhead(index, it), err
+	return c.recordEarlierWaiters(index, it), err
 }
 
-// rememberQueueIfAhead reports whether a stored queue lists waiters whose turn comes before this contender's. If so, it
+// recordEarlierWaiters reports whether a stored queue lists waiters whose turn comes before this contender's. If so, it
 // saves the queue's state in c.queueAhead.
-func (c *contender) rememberQueueIfAhead(index int64, it kvstore.Item) (hasEarlierWaiters bool) {
-	p := precedingQueue{queueFlags: decodeFlags(it), index: index, expires: it.Expires}
+func (c *contender) recordEarlierWaiters(index int64, it kvstore.Item) (hasEarlierWaiters bool) {
+	p := earlierWaiterQueue{queueFlags: decodeFlags(it), index: index, expires: it.Expires}
 	entries, _ := decodeQueue(it) // An invalid queue is treated as empty.
 	p.waiters = len(entries)
 	if index == frontIndex {
@@ -108,17 +110,17 @@ func (c *contender) rememberQueueIfAhead(index int64, it kvstore.Item) (hasEarli
 	return true
 }
 
-// watchQueueAhead watches the queue ahead of this contender's queue until it is empty. It returns early if the
+// watchEarlierWaiters watches the queue ahead of this contender's queue until it is empty. It returns early if the
 // contender must renew or update its own queue. If watches are unavailable, it just pauses once.
 //
 // drained is true if the last waiter of the watched queue has had its turn.
-func (c *contender) watchQueueAhead(ctx context.Context) (drained bool) {
+func (c *contender) watchEarlierWaiters(ctx context.Context) (drained bool) {
 	ctx, cancel := context.WithTimeout(ctx, c.queue.timeUntilRenewal())
 	defer cancel()
 	index := c.queueAhead.index
 	exists := true
 	seen := c.watchWhile(ctx, c.overflow.queueName(index), func(it kvstore.Item) bool {
-		exists = c.rememberQueueIfAhead(index, it)
+		exists = c.recordEarlierWaiters(index, it)
 		return exists && !c.suspectsDeadWaiters() && !c.shouldInheritOverloadFlag()
 	})
 	if seen == conditionUnknown {

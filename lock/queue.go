@@ -118,11 +118,11 @@ func newFrontQueue(k *lockKey) *queue {
 // timeUntilRenewal returns the time until the first waiter must renew the queue's TTL.
 func (q *queue) timeUntilRenewal() time.Duration { return q.ttl/3 - run.Since(q.renewedAt) }
 
-// assignTicket gives the waiter its sort key in the queue, unless it already has one. blocker is the held lock or
-// non-empty queue that the caller found on arrival. Its write timestamp stands in for the arrival time.
-func (q *queue) assignTicket(blocker kvstore.Item) {
+// assignTicket gives the waiter its sort key in the queue, unless it already has one. heldLockOrQueue is the held
+// lock or non-empty queue that the caller found on arrival. Its write timestamp stands in for the arrival time.
+func (q *queue) assignTicket(heldLockOrQueue kvstore.Item) {
 	if q.self.ticket == 0 {
-		q.self.ticket = blocker.Version.Clock().Max().Stamp
+		q.self.ticket = heldLockOrQueue.Version.Clock().Max().Stamp
 	}
 }
 
@@ -258,8 +258,8 @@ func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
 	return errs.IsAny(err, context.DeadlineExceeded, kvstore.ErrOverloaded)
 }
 
-// evictOtherWaiters drops all other waiters from the queue, and gives the live ones time to enter again.
-func (q *queue) evictOtherWaiters(ctx context.Context) {
+// forceOtherWaitersToRejoin drops all other waiters from the queue, and gives the live ones time to enter again.
+func (q *queue) forceOtherWaitersToRejoin(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	began := run.Now()

@@ -42,12 +42,12 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 				return nil
 			}
 		case !q.serving:
-			mayTry := c.awaitQueuesAhead(ctx)
+			mayTry := c.awaitEarlierWaiters(ctx)
 			if q.serving {
 				// This waiter is in the overflow queue, and everyone ahead of it has left. New callers look for the
 				// overflow queue only if the front queue's key exists. Keep that key from expiring, or they would
 				// jump the line.
-				c.front.renewOverflowMarkerIfDue(ctx)
+				c.front.renewEmptyQueueIfDue(ctx)
 			}
 			if mayTry {
 				return nil
@@ -67,7 +67,7 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 			}
 		}
 	}
-	return run.ContextErr(ctx)
+	return run.TranslateContextErr(ctx)
 }
 
 // backOff pauses, a little longer with each call.

@@ -58,7 +58,7 @@ func Check(dir string) (Report, error) { return CheckFS(vfs.OS, dir) }
 func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
 	if fsys == vfs.OS {
 		dir = filename.ToPortable(dir)
-		cold = filename.ToPortableAll(cold)
+		cold = filename.ToPortableNames(cold)
 	}
 	lock, err := fsys.Lock(path.Join(dir, base.LockName))
 	if err != nil {

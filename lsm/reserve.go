@@ -28,8 +28,8 @@ type flushReserve struct {
 // minReserveCoverage is the memtable size for which an empty tree reserves disk space.
 const minReserveCoverage = 1 << 20
 
-// diskBytesForFlush returns the disk space to reserve for flushing a memtable of n bytes. It adds a quarter for the
-// worst-case growth of the tables, and space for a few manifest edits.
+// diskBytesForFlush returns the disk space to reserve for flushing a memtable of the given size. It adds a quarter
+// for the worst-case growth of the tables, and space for a few manifest edits.
 func diskBytesForFlush(memtableBytes int64) int64 { return memtableBytes + memtableBytes/4 + 64<<10 }
 
 func (t *Tree) flushReservePath() string { return path.Join(t.dir, base.ReserveName) }

@@ -110,8 +110,8 @@ func (d *tokenDistribution) quantile(q, tolerance float64) uint64 {
 	return rest.Lo
 }
 
-// tokenRangeOfPart divides the data into n equal parts and returns the token range of part i. It returns false if the
-// range is empty, which happens when one large record spans several parts.
+// tokenRangeOfPart divides the data into numParts equal parts and returns the token range of the given part. It
+// returns false if the range is empty, which happens when one large record spans several parts.
 func (d *tokenDistribution) tokenRangeOfPart(part, numParts uint64) (base.Span, bool) {
 	width := 1 / float64(numParts)
 	tolerance := width / 64

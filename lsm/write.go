@@ -265,7 +265,7 @@ func (t *Tree) validateRecord(r *Record) error {
 }
 
 // findNewerDot returns the dot (write ID) of a stored write that may supersede r, or zero. The caller has just
-// merged r into the active memtable, and passes any newer dot found there as inActive.
+// merged r into the active memtable, and passes any newer dot found there as activeMemtableDot.
 //
 // Memtables are searched for the key. Tables are read only if r.Exact is set. Otherwise a table's highest dot is
 // used, which may belong to another key. Lost or unreadable tables are assumed to contain the key.

@@ -40,7 +40,7 @@ type Diff struct {
 	next []uint32
 	// splitLeaves is a stack of the leaves that have too many records for one reply and are compared in parts. A
 	// part that is still too large is split again and pushed on top.
-	splitLeaves []splitLeaf
+	splitLeaves []subdividedLeaf
 
 	// pending is the request that awaits a reply, or the zero value if there is none.
 	pending      diffRequest
@@ -48,9 +48,9 @@ type Diff struct {
 	contradicted []Range
 }
 
-// A splitLeaf is a Merkle leaf with too many records to list in one reply. Its records are divided into parts by
+// A subdividedLeaf is a Merkle leaf with too many records to list in one reply. Its records are divided into parts by
 // their digests, and compared part by part.
-type splitLeaf struct {
+type subdividedLeaf struct {
 	leaf uint32
 	// span limits the comparison to the leaf's records whose salted digests are in this range. Each part of the
 	// leaf covers one subrange.
@@ -119,23 +119,23 @@ func (d *Diff) Request(dst []byte) []byte {
 	return d.pending.append(dst)
 }
 
-// Step processes the reply to the last request and calls found for each difference, in an unspecified but
-// deterministic order. found may be nil if the Diff has no Reader. Step does not retain reply.
+// Step processes the reply to the last request and calls onDifference for each difference, in an unspecified but
+// deterministic order. onDifference may be nil if the Diff has no Reader. Step does not retain peerReply.
 //
 // After an error from the Reader or [ErrMalformed], the comparison cannot continue, but the differences already
 // reported are valid.
-func (d *Diff) Step(reply []byte, found func(Difference)) error {
+func (d *Diff) Step(peerReply []byte, onDifference func(Difference)) error {
 	asked := d.pending
 	d.pending = diffRequest{}
 	switch {
 	case len(asked.indexes) == 0:
 		return errors.New("merkle: a reply that was not asked for: call Request before Step")
 	case asked.level == sliceLevel:
-		return d.handleLeafPartsReply(&asked, reply, found)
+		return d.handleLeafPartsReply(&asked, peerReply, onDifference)
 	case asked.level == int(asked.shape.Depth):
-		return d.handleLeavesReply(&asked, reply, found)
+		return d.handleLeavesReply(&asked, peerReply, onDifference)
 	}
-	return d.handleNodesReply(&asked, reply)
+	return d.handleNodesReply(&asked, peerReply)
 }
 
 func (d *Diff) handleNodesReply(asked *diffRequest, reply []byte) error {
@@ -195,7 +195,7 @@ func (d *Diff) handleLeafPartsReply(asked *diffRequest, reply []byte, found func
 	if err := rejectTrailingBytes(rest); err != nil {
 		return err
 	}
-	if parts != nil && (answered > 1 || s.digestRange().Lo == s.digestRange().Hi) {
+	if parts != nil && (answered > 1 || s.saltedDigestRange().Lo == s.saltedDigestRange().Hi) {
 		return fmt.Errorf("%w: slices of slices %v of %x to %x", ErrMalformed, s.indexes, s.span.Lo, s.span.Hi)
 	}
 	top := &d.splitLeaves[len(d.splitLeaves)-1]
@@ -229,17 +229,17 @@ func (d *Diff) compareLeafContents(leaf uint32, s *leafRecordSubset, theirs []re
 	return err
 }
 
-func (d *Diff) compareLeafParts(leaf uint32, s *leafRecordSubset, theirs []uint64) (differ bool, err error) {
-	mine := newLeafPartDigests(s.digestRange())
+func (d *Diff) compareLeafParts(leaf uint32, s *leafRecordSubset, peerPartDigests []uint64) (differ bool, err error) {
+	mine := newSplitLeafDigests(s.saltedDigestRange())
 	if err := s.scanRecords(d.read, mine.add); err != nil {
 		return false, err
 	}
-	c := splitLeaf{leaf: leaf, span: mine.span}
+	c := subdividedLeaf{leaf: leaf, span: mine.span}
 	for i, chain := range mine.chains {
-		if theirs[i] != 0 && uint64(i) >= leafPartCount(mine.span) {
+		if peerPartDigests[i] != 0 && uint64(i) >= leafPartCount(mine.span) {
 			return false, fmt.Errorf("%w: slice %d of shorts %x to %x", ErrMalformed, i, mine.span.Lo, mine.span.Hi)
 		}
-		if d.salt.Short(chain) != theirs[i] {
+		if d.salt.Short(chain) != peerPartDigests[i] {
 			c.indexes = append(c.indexes, uint32(i))
 		}
 	}

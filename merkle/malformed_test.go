@@ -115,7 +115,7 @@ func TestMalformedReplies(t *testing.T) {
 		for {
 			span := everything
 			if d.Request(nil); d.pending.level == sliceLevel {
-				span = (&leafRecordSubset{span: d.pending.span, indexes: d.pending.indexes[:1]}).digestRange()
+				span = (&leafRecordSubset{span: d.pending.span, indexes: d.pending.indexes[:1]}).saltedDigestRange()
 				reply = append([]byte{1}, parts...)
 			}
 			for k := range Slices {

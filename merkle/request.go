@@ -202,7 +202,7 @@ func (t *Tree) appendLeafPartsReply(dst []byte, q *diffRequest, read Reader) ([]
 	return appendLeafContents(dst, &s, entries, parts), nil
 }
 
-func appendLeafContents(dst []byte, s *leafRecordSubset, entries []recordFingerprint, parts *leafPartDigests) []byte {
+func appendLeafContents(dst []byte, s *leafRecordSubset, entries []recordFingerprint, parts *splitLeafDigests) []byte {
 	if parts != nil {
 		dst = append(dst, 1)
 		for _, d := range parts.chains {

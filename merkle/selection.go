@@ -71,12 +71,12 @@ func (s *leafRecordSubset) scanRecords(read Reader, visit func(e recordFingerpri
 	return outside
 }
 
-// halveSelection drops the second half of the selected parts of the leaf, to make the reply smaller.
-func (s *leafRecordSubset) halveSelection() { s.indexes = s.indexes[:len(s.indexes)/2] }
+// dropSecondHalf drops the second half of the selected parts of the leaf, to make the reply smaller.
+func (s *leafRecordSubset) dropSecondHalf() { s.indexes = s.indexes[:len(s.indexes)/2] }
 
-// digestRange returns the range in which the salted digests of the selected records lie. s.indexes must have at
+// saltedDigestRange returns the range in which the salted digests of the selected records lie. s.indexes must have at
 // most one element, because several parts need not form one range.
-func (s *leafRecordSubset) digestRange() Range {
+func (s *leafRecordSubset) saltedDigestRange() Range {
 	if len(s.indexes) == 0 {
 		return s.span
 	}
@@ -89,7 +89,7 @@ var maxEntries = MaxEntries // Tests lower this limit.
 // removes parts of the leaf from s until the rest fit or only one part is left.
 //
 // If the records still do not fit, it splits them into smaller parts, and returns one digest per part instead.
-func (s *leafRecordSubset) listRecords(read Reader) (entries []recordFingerprint, parts *leafPartDigests, err error) {
+func (s *leafRecordSubset) listRecords(read Reader) (entries []recordFingerprint, parts *splitLeafDigests, err error) {
 	var digests []Digest // full digest of each entry
 	err = s.scanRecords(read, func(e recordFingerprint, d Digest) {
 		if parts != nil {
@@ -99,7 +99,7 @@ func (s *leafRecordSubset) listRecords(read Reader) (entries []recordFingerprint
 		entries = append(entries, e)
 		digests = append(digests, d)
 		for len(entries) > maxEntries && len(s.indexes) > 1 {
-			s.halveSelection()
+			s.dropSecondHalf()
 			kept := 0
 			for i, e := range entries {
 				if s.contains(e.saltedDigest) {
@@ -112,7 +112,7 @@ func (s *leafRecordSubset) listRecords(read Reader) (entries []recordFingerprint
 			digests = digests[:kept]
 		}
 		if len(entries) > maxEntries {
-			parts = newLeafPartDigests(s.digestRange())
+			parts = newSplitLeafDigests(s.saltedDigestRange())
 			for i, e := range entries {
 				parts.add(e, digests[i])
 			}
@@ -130,18 +130,18 @@ func (s *leafRecordSubset) listRecords(read Reader) (entries []recordFingerprint
 	return entries, parts, nil
 }
 
-// leafPartDigests holds one digest for each part of an oversized leaf. Each digest is a hash chain over the part's
+// splitLeafDigests holds one digest for each part of an oversized leaf. Each digest is a hash chain over the part's
 // records in order.
-type leafPartDigests struct {
+type splitLeafDigests struct {
 	span   Range
 	chains []Digest
 }
 
-func newLeafPartDigests(span Range) *leafPartDigests {
-	return &leafPartDigests{span, make([]Digest, Slices)}
+func newSplitLeafDigests(span Range) *splitLeafDigests {
+	return &splitLeafDigests{span, make([]Digest, Slices)}
 }
 
-func (p *leafPartDigests) add(e recordFingerprint, d Digest) {
+func (p *splitLeafDigests) add(e recordFingerprint, d Digest) {
 	chain := &p.chains[p.span.partIndex(Slices, e.saltedDigest)]
 	var b [DigestBytes + entryBytes]byte
 	copy(b[:], chain[:])

@@ -248,7 +248,7 @@ func (b *SharedBatch) Append(dst []byte) []byte {
 }
 
 // DecodeSharedBatch decodes a SharedBatch. It fails if an owner is listed twice. The result aliases b.
-func DecodeSharedBatch(b []byte) (d SharedBatch, err error) {
+func DecodeSharedBatch(b []byte) (batchToForward SharedBatch, err error) {
 	const shareHead = 8 + 2
 	if len(b) < 2 || binary.LittleEndian.Uint16(b) > BatchRecords {
 		return SharedBatch{}, ErrMalformed
@@ -261,15 +261,15 @@ func DecodeSharedBatch(b []byte) (d SharedBatch, err error) {
 		}
 		to := binary.LittleEndian.Uint64(b)
 		end := shareHead + int(binary.LittleEndian.Uint16(b[8:]))
-		if len(b) < end || slices.ContainsFunc(d.Shares, func(s BatchShare) bool { return s.To == to }) {
+		if len(b) < end || slices.ContainsFunc(batchToForward.Shares, func(s BatchShare) bool { return s.To == to }) {
 			return SharedBatch{}, ErrMalformed
 		}
-		d.Shares = append(d.Shares, BatchShare{to, b[shareHead:end:end]})
+		batchToForward.Shares = append(batchToForward.Shares, BatchShare{to, b[shareHead:end:end]})
 		b = b[end:]
 	}
-	d.Batch, err = DecodeBatch(b)
-	if d.Exchanged || d.Counted {
+	batchToForward.Batch, err = DecodeBatch(b)
+	if batchToForward.Exchanged || batchToForward.Counted {
 		return SharedBatch{}, ErrMalformed
 	}
-	return d, err
+	return batchToForward, err
 }

@@ -244,12 +244,12 @@ func CutReply(b []byte) (Reply, []byte, error) {
 
 // AppendAsk encodes the header of a request within an anti-entropy session: the message kind, such as ExchangeAsk,
 // and the session ID.
-func AppendAsk(dst []byte, requestKind byte, sessionID uint64) []byte {
-	return binary.LittleEndian.AppendUint64(append(dst, requestKind), sessionID)
+func AppendAsk(dst []byte, requestKind byte, exchangeSessionID uint64) []byte {
+	return binary.LittleEndian.AppendUint64(append(dst, requestKind), exchangeSessionID)
 }
 
 // DecodeAsk decodes the header written by AppendAsk and returns the remaining bytes.
-func DecodeAsk(b []byte) (kind byte, session uint64, rest []byte, err error) {
+func DecodeAsk(b []byte) (requestKind byte, exchangeSessionID uint64, rest []byte, err error) {
 	if len(b) < 9 {
 		return 0, 0, nil, ErrMalformed
 	}

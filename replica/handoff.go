@@ -140,7 +140,7 @@ func (h *Handoff) Due(now time.Time, isAlive func(target uint64) bool) (target u
 }
 
 // Sent records that a batch is in flight, and lets the next batch start without waiting for the reply.
-func (h *Handoff) Sent(target uint64) { h.getOrAddTarget(target).busy = false }
+func (h *Handoff) Sent(hintRecipient uint64) { h.getOrAddTarget(hintRecipient).busy = false }
 
 // Answered records a successful reply from target. nextBatch sets the size of the next batch of hints and the delay
 // before it. A size of zero keeps the previous size.

@@ -84,8 +84,8 @@ func (m Mark) StoreKey() []byte {
 }
 
 // DecodeMark parses a key that was returned by Mark.StoreKey.
-func DecodeMark(key []byte) (Mark, error) {
-	target, rest, ok := cutPrefixAndTargetUID(key, MarkPrefix)
+func DecodeMark(dirtyMarkKey []byte) (Mark, error) {
+	target, rest, ok := cutPrefixAndTargetUID(dirtyMarkKey, MarkPrefix)
 	p, err := strconv.ParseUint(string(rest), 10, 32)
 	if !ok || err != nil {
 		return Mark{}, ErrMalformed
@@ -168,13 +168,13 @@ func (n *Needs) Append(dst []byte) []byte {
 }
 
 // DecodeNeeds decodes the output of Needs.Append.
-func DecodeNeeds(b []byte) (Needs, error) {
-	if len(b) < 28 || len(b)%4 != 0 {
+func DecodeNeeds(encodedRepairRequest []byte) (Needs, error) {
+	if len(encodedRepairRequest) < 28 || len(encodedRepairRequest)%4 != 0 {
 		return Needs{}, ErrMalformed
 	}
-	n := Needs{To: binary.LittleEndian.Uint64(b), Epoch: binary.LittleEndian.Uint64(b[8:]), Stamp: binary.LittleEndian.Uint64(b[16:])}
-	for b = b[24:]; len(b) > 0; b = b[4:] {
-		n.Partitions = append(n.Partitions, binary.LittleEndian.Uint32(b))
+	n := Needs{To: binary.LittleEndian.Uint64(encodedRepairRequest), Epoch: binary.LittleEndian.Uint64(encodedRepairRequest[8:]), Stamp: binary.LittleEndian.Uint64(encodedRepairRequest[16:])}
+	for encodedRepairRequest = encodedRepairRequest[24:]; len(encodedRepairRequest) > 0; encodedRepairRequest = encodedRepairRequest[4:] {
+		n.Partitions = append(n.Partitions, binary.LittleEndian.Uint32(encodedRepairRequest))
 	}
 	return n, nil
 }

@@ -23,7 +23,7 @@ type Horizon struct{ Promised, Recorded uint64 }
 //
 // Every owner has received all writes up to the tombstone GC horizon. If remote lacks a value that old, the value
 // was therefore deleted. This holds only if remote comes from an owner that has lost no data.
-func Forgotten(local, remote Record, gcHorizon vclock.Dot) (removal Record, needsRemoval bool, err error) {
+func Forgotten(local, remote Record, gcHorizon vclock.Dot) (removal Record, localMissedDelete bool, err error) {
 	merged, err := Join(local, remote)
 	if err != nil {
 		return Record{}, false, err
@@ -121,7 +121,7 @@ type Ended struct {
 }
 
 // Has reports whether an actor will never write again, given its newest write that this owner knows of.
-func (e *Ended) Has(actorsLastDot vclock.Dot) (actorHasEnded bool) {
+func (e *Ended) Has(actorsLastDot vclock.Dot) (willNeverWriteAgain bool) {
 	if actorsLastDot.Strong() {
 		// All Paxos writes share one actor ID, which stays in use forever.
 		return false

@@ -61,22 +61,22 @@ func (q *Pull) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodePull decodes the output of Pull.Append. Have aliases b.
-func DecodePull(b []byte) (Pull, error) {
-	if len(b) < pullHeaderSize || (len(b)-pullHeaderSize)%haveEntrySize != 0 || uint64At(b, 3) > uint64At(b, 4) {
+// DecodePull decodes the output of Pull.Append. Have aliases encodedPageRequest.
+func DecodePull(encodedPageRequest []byte) (Pull, error) {
+	if len(encodedPageRequest) < pullHeaderSize || (len(encodedPageRequest)-pullHeaderSize)%haveEntrySize != 0 || uint64At(encodedPageRequest, 3) > uint64At(encodedPageRequest, 4) {
 		return Pull{}, ErrMalformed
 	}
 	q := Pull{
-		To:      uint64At(b, 0),
-		Epoch:   uint64At(b, 1),
-		Stamp:   uint64At(b, 2),
-		Lo:      uint64At(b, 3),
-		Hi:      uint64At(b, 4),
-		Above:   uint64At(b, 5),
-		Promise: uint64At(b, 6),
-		Bytes:   uint64At(b, 7),
-		Largest: uint64At(b, 8),
-		Have:    b[pullHeaderSize:],
+		To:      uint64At(encodedPageRequest, 0),
+		Epoch:   uint64At(encodedPageRequest, 1),
+		Stamp:   uint64At(encodedPageRequest, 2),
+		Lo:      uint64At(encodedPageRequest, 3),
+		Hi:      uint64At(encodedPageRequest, 4),
+		Above:   uint64At(encodedPageRequest, 5),
+		Promise: uint64At(encodedPageRequest, 6),
+		Bytes:   uint64At(encodedPageRequest, 7),
+		Largest: uint64At(encodedPageRequest, 8),
+		Have:    encodedPageRequest[pullHeaderSize:],
 	}
 	if n := len(q.Have) - haveEntrySize; n >= 0 && uint64At(q.Have[n:], 0) == blocksToken && uint64At(q.Have[n:], 1) == blocksFormat {
 		q.Have = q.Have[:n]
@@ -133,9 +133,9 @@ type Pulled struct {
 	Blocks []byte
 }
 
-// AppendHead encodes the header of the page. The caller must append count records after it.
-func (p *Pulled) AppendHead(dst []byte, count int) []byte {
-	return appendUint64s(p.Reply.AppendHead(dst), p.End, p.Horizon.Promised, p.Horizon.Recorded, uint64(p.Pause), uint64(count))
+// AppendHead encodes the header of the page. The caller must append recordCount records after it.
+func (p *Pulled) AppendHead(dst []byte, recordCount int) []byte {
+	return appendUint64s(p.Reply.AppendHead(dst), p.End, p.Horizon.Promised, p.Horizon.Recorded, uint64(p.Pause), uint64(recordCount))
 }
 
 // AppendPulled appends one record to a page whose header was written by Pulled.AppendHead.
@@ -146,8 +146,10 @@ func (p *Pulled) AppendBlocksHead(dst []byte) []byte {
 	return appendUint64s(dst, uint64(len(p.Blocks)))
 }
 
-// DecodePulled decodes a page. Keys and values alias b.
-func DecodePulled(b []byte) (Pulled, error) { return DecodePulledInto(nil, b) }
+// DecodePulled decodes a page. Keys and values alias encodedPageOfRecords.
+func DecodePulled(encodedPageOfRecords []byte) (Pulled, error) {
+	return DecodePulledInto(nil, encodedPageOfRecords)
+}
 
 // DecodePulledInto is like DecodePulled but reuses the records slice if it is large enough.
 func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {

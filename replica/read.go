@@ -209,7 +209,7 @@ func (r *Read) Verdict() Verdict {
 // stand for newer or concurrent data. The read must then be repeated without digests.
 //
 // An owner that sent a digest counts as up to date only after Settle has found that its digest matches.
-func (r *Read) Settle() (noDigestHasNewData bool) {
+func (r *Read) Settle() (mergedCoversAllDigests bool) {
 	if r.digests == 0 {
 		return true
 	}

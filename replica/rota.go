@@ -58,10 +58,10 @@ type Rota struct {
 	consecutiveRepairs int
 	// urgentPassesLeft is the number of repair passes that may still run without rate limiting.
 	urgentPassesLeft int
-	peers            map[uint64]*peerSchedule
+	peers            map[uint64]*peerExchangeSchedule
 }
 
-type peerSchedule struct {
+type peerExchangeSchedule struct {
 	uid           uint64
 	lastRoutineAt time.Time
 	// nextVerifyAt is when all data shared with the peer, however old, is next compared.
@@ -89,13 +89,13 @@ type peerSchedule struct {
 //
 // Deprecated: See [Rota].
 func NewRota(now time.Time, rng *rand.Rand) *Rota {
-	return &Rota{rng: rng, nextExchangeAt: now.Add(exchangeInterval), peers: map[uint64]*peerSchedule{}}
+	return &Rota{rng: rng, nextExchangeAt: now.Add(exchangeInterval), peers: map[uint64]*peerExchangeSchedule{}}
 }
 
-func (r *Rota) getOrAddPeer(uid uint64) *peerSchedule {
+func (r *Rota) getOrAddPeer(uid uint64) *peerExchangeSchedule {
 	p := r.peers[uid]
 	if p == nil {
-		p = &peerSchedule{uid: uid, nextPass: map[uint32]bool{}}
+		p = &peerExchangeSchedule{uid: uid, nextPass: map[uint32]bool{}}
 		r.peers[uid] = p
 	}
 	return p
@@ -125,9 +125,9 @@ func (r *Rota) Keep(sharesPartition func(peer uint64) bool) (droppedPartitions [
 
 // KeepShared drops the pending repairs of partitions that a peer no longer shares with this node, and returns those
 // partitions. The callback must return the partitions that are still shared with a peer, in ascending order.
-func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (droppedPartitions []uint32) {
+func (r *Rota) KeepShared(partitionsSharedWith func(peer uint64) []uint32) (droppedPartitions []uint32) {
 	for uid, p := range r.peers {
-		both := shared(uid)
+		both := partitionsSharedWith(uid)
 		apart := func(partition uint32) bool {
 			if containsPartition(both, partition) {
 				return false
@@ -164,13 +164,13 @@ func (r *Rota) Turn() (nextExchangeAt time.Time) { return r.nextExchangeAt }
 
 // Next returns the next anti-entropy exchange to run with one of livePeers, or false if none is due. The callback
 // must return the partitions that a peer shares with this node. Each of livePeers must share at least one.
-func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) []uint32) (w ExchangeWork, ok bool) {
+func (r *Rota) Next(now time.Time, livePeers []uint64, partitionsSharedWith func(peer uint64) []uint32) (nextExchange ExchangeWork, ok bool) {
 	if now.Before(r.nextExchangeAt) {
-		return w, false
+		return nextExchange, false
 	}
 	r.nextExchangeAt = now.Add(exchangeInterval)
 	livePeers = slices.Sorted(slices.Values(livePeers))
-	var best, inNeed *peerSchedule
+	var best, inNeed *peerExchangeSchedule
 	for _, uid := range livePeers {
 		p := r.getOrAddPeer(uid)
 		if p.nextVerifyAt.IsZero() {
@@ -181,13 +181,13 @@ func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) 
 		}
 		if !now.Before(p.nextVerifyAt) {
 			p.nextVerifyAt = now.Add(verifyInterval)
-			for _, partition := range shared(uid) {
+			for _, partition := range partitionsSharedWith(uid) {
 				p.nextPass[partition] = true
 			}
 		}
 		if best == nil || p.lastRoutineAt.Before(best.lastRoutineAt) {
 			best = p
-			w = ExchangeWork{Peer: uid, Routine: true, From: p.resumeToken}
+			nextExchange = ExchangeWork{Peer: uid, Routine: true, From: p.resumeToken}
 		}
 		if len(p.currentPass)+len(p.nextPass) > 0 && !now.Before(p.repairRetryAt) &&
 			(inNeed == nil || p.lastAttemptAt.Before(inNeed.lastAttemptAt)) {
@@ -196,21 +196,21 @@ func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) 
 	}
 	switch {
 	case best == nil:
-		return w, false
+		return nextExchange, false
 	case inNeed != nil && (r.consecutiveRepairs < maxConsecutiveRepairs || r.urgentPassesLeft > 0):
 		best = inNeed
-		w = inNeed.nextRepairWork()
+		nextExchange = inNeed.nextRepairWork()
 		r.consecutiveRepairs++
 	default:
 		r.consecutiveRepairs = 0
 		r.urgentPassesLeft = 0
 	}
 	best.lastAttemptAt = now
-	return w, true
+	return nextExchange, true
 }
 
 // nextRepairWork returns the next step of the current repair pass, and starts a new pass if necessary.
-func (p *peerSchedule) nextRepairWork() ExchangeWork {
+func (p *peerExchangeSchedule) nextRepairWork() ExchangeWork {
 	if len(p.currentPass) == 0 {
 		p.currentPass = slices.Sorted(maps.Keys(p.nextPass))
 		p.passResumeToken = 0
@@ -225,7 +225,7 @@ func (p *peerSchedule) nextRepairWork() ExchangeWork {
 
 // deferOmittedPartitions postpones the repair of the partitions that the caller has removed from w.Partitions. They
 // move from the current repair pass to the next.
-func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
+func (p *peerExchangeSchedule) deferOmittedPartitions(w ExchangeWork) {
 	for _, partition := range p.currentPass {
 		if !containsPartition(w.Partitions, partition) {
 			p.nextPass[partition] = p.nextPass[partition] || w.Whole
@@ -240,7 +240,7 @@ func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
 // The exchange stopped at endToken. The argument named compared holds the partitions that the exchange fully
 // covered, in ascending order. Partitions that the caller has removed from w.Partitions are repaired later.
 func (r *Rota) Done(
-	now time.Time, w ExchangeWork, compared []uint32, reachedRingEnd bool, endToken uint64, recordsRead int,
+	now time.Time, w ExchangeWork, comparedPartitions []uint32, reachedRingEnd bool, endToken uint64, recordsRead int,
 ) (repaired []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(recordsRead) * time.Second / recordsPerSecond
@@ -261,7 +261,7 @@ func (r *Rota) Done(
 		return nil
 	}
 	p.deferOmittedPartitions(w)
-	p.currentPass = slices.DeleteFunc(p.currentPass, func(partition uint32) bool { return containsPartition(compared, partition) })
+	p.currentPass = slices.DeleteFunc(p.currentPass, func(partition uint32) bool { return containsPartition(comparedPartitions, partition) })
 	p.passResumeToken = endToken + 1
 	if len(p.currentPass) > 0 {
 		// The repair pass is unfinished, so continue as soon as the read rate limit allows.
@@ -270,7 +270,7 @@ func (r *Rota) Done(
 		r.nextExchangeAt = now.Add(reading)
 		r.urgentPassesLeft = r.urgentPassesLeft - 1
 	}
-	for _, partition := range compared {
+	for _, partition := range comparedPartitions {
 		if !r.needsRepair(partition) {
 			repaired = append(repaired, partition)
 		}

@@ -52,27 +52,27 @@ type RoundStep struct {
 
 // SetActors adds the owners' actor IDs (their writer IDs in version vectors) to the message. The IDs have no field
 // of their own, and follow the bitmap in r.Partitions. SetActors does nothing if any ID is zero, meaning unknown.
-func (r *RoundStep) SetActors(actors []uint64) {
-	if slices.Contains(actors, 0) {
+func (r *RoundStep) SetActors(ownerActorIDs []uint64) {
+	if slices.Contains(ownerActorIDs, 0) {
 		return
 	}
 	r.Partitions = slices.Clone(r.Partitions)
-	for _, a := range actors {
+	for _, a := range ownerActorIDs {
 		r.Partitions = binary.LittleEndian.AppendUint64(r.Partitions, a)
 	}
 }
 
 // Actors returns the IDs that the owners use in version vectors, or nil if the message carries none. partitionCount
 // is the number of partitions in the ring.
-func (r *RoundStep) Actors(partitionCount int) (actors []uint64) {
+func (r *RoundStep) Actors(partitionCount int) (ownerActorIDs []uint64) {
 	bits := (partitionCount + 7) / 8
 	if len(r.Partitions) != bits+8*len(r.Owners) {
 		return nil
 	}
 	for b := r.Partitions[bits:]; len(b) > 0; b = b[8:] {
-		actors = append(actors, binary.LittleEndian.Uint64(b))
+		ownerActorIDs = append(ownerActorIDs, binary.LittleEndian.Uint64(b))
 	}
-	return actors
+	return ownerActorIDs
 }
 
 // Append encodes the message.

@@ -200,9 +200,10 @@ func DecodeWrite(b []byte) (Request, error) {
 	return q, err
 }
 
-// KeyOf returns the key of an encoded read or write request, or nil if b is malformed. The result aliases b.
-func KeyOf(b []byte) []byte {
-	q, _, _ := decodeRequest(b)
+// KeyOf returns the key of an encoded read or write request, or nil if encodedRequest is malformed. The result
+// aliases encodedRequest.
+func KeyOf(encodedRequest []byte) []byte {
+	q, _, _ := decodeRequest(encodedRequest)
 	return q.Key
 }
 

@@ -40,7 +40,7 @@ func (n Name) Compare(other Name) int {
 // A Text holds arbitrary bytes. Its JSON form is a string if it is valid UTF-8, and {"base64": "..."} otherwise.
 type Text string
 
-type base64Object struct {
+type base64JSONWrapper struct {
 	Base64 []byte `json:"base64"`
 }
 
@@ -49,7 +49,7 @@ func (t Text) MarshalJSON() ([]byte, error) {
 	if utf8.ValidString(string(t)) {
 		return json.Marshal(string(t))
 	}
-	return json.Marshal(base64Object{[]byte(t)})
+	return json.Marshal(base64JSONWrapper{[]byte(t)})
 }
 
 // UnmarshalJSON implements json.Unmarshaler.
@@ -57,7 +57,7 @@ func (t *Text) UnmarshalJSON(b []byte) error {
 	if len(b) > 0 && b[0] == '"' {
 		return json.Unmarshal(b, (*string)(t))
 	}
-	var binary base64Object
+	var binary base64JSONWrapper
 	if err := json.Unmarshal(b, &binary); err != nil {
 		return err
 	}

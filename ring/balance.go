@@ -17,14 +17,14 @@ import (
 // layout.shareFloor). To avoid a move to an existing node, the result may leave a node one replica away from its
 // rounded share.
 //
-// The algorithm requires a graph without negative cycles. There are none at first, because fillEmptySlots gives
+// The algorithm requires a graph without negative cycles. There are none at first, because assignMissingOwners gives
 // each partition its cheapest owners regardless of load, and using shortest paths creates none. A solution exists
 // because the shares are a fractional solution, and a flow with nested limits (node, zone, data centre) can be made
 // integral.
 func (l *layout) balanceReplicas() {
-	l.fillEmptySlots()
+	l.assignMissingOwners()
 	joiners := l.staggerTransfersToNewNodes()
-	f := &minCostFlow{
+	f := &minCostFlowBalancer{
 		layout:     l,
 		joiners:    joiners,
 		dist:       make([]int64, len(l.nodes)),
@@ -79,8 +79,8 @@ func (l *layout) staggerTransfersToNewNodes() (joiners []int32) {
 	return joiners
 }
 
-// A minCostFlow holds the state of the shortest-path searches that balance a layout.
-type minCostFlow struct {
+// A minCostFlowBalancer holds the state of the shortest-path searches that balance a layout.
+type minCostFlowBalancer struct {
 	*layout
 	// canGive reports whether node x has a replica to spare. canTake reports whether it has room for another
 	// replica.
@@ -104,7 +104,7 @@ type minCostFlow struct {
 
 // moveReplicas moves replicas from the nodes that satisfy canGive to those that satisfy canTake. It stops when the
 // cheapest move costs more than maxCost.
-func (f *minCostFlow) moveReplicas(maxCost int64, canGive, canTake func(x int32) bool) {
+func (f *minCostFlowBalancer) moveReplicas(maxCost int64, canGive, canTake func(x int32) bool) {
 	f.canGive = canGive
 	f.canTake = canTake
 	for f.findShortestPaths() && f.takerDist/pathCostScale <= maxCost {
@@ -122,7 +122,7 @@ func (f *minCostFlow) moveReplicas(maxCost int64, canGive, canTake func(x int32)
 
 // findShortestPaths computes each node's distance from the nodes that have a replica to spare, using the
 // queue-based Bellman-Ford algorithm. It reports whether a node with room for a replica is reachable.
-func (f *minCostFlow) findShortestPaths() (foundRecipient bool) {
+func (f *minCostFlowBalancer) findShortestPaths() (foundRecipient bool) {
 	var queue []int32
 	queued := make([]bool, len(f.nodes))
 	for i := range f.dist {
@@ -170,7 +170,7 @@ func (f *minCostFlow) findShortestPaths() (foundRecipient bool) {
 func edgeLength(cost int64) int64 { return cost*pathCostScale + costPerHop }
 
 // relaxEdges examines the edges that leave node x, and calls update for each node to which it finds a shorter path.
-func (f *minCostFlow) relaxEdges(x int32, update func(y int32, dist int64)) {
+func (f *minCostFlowBalancer) relaxEdges(x int32, update func(y int32, dist int64)) {
 	// First examine the flow graph's backward edges, which undo a move by returning a partition to its old owner.
 	for _, p := range f.held[x] {
 		for _, y := range f.oldOwners(int(p)) {
@@ -226,7 +226,7 @@ func (f *minCostFlow) relaxEdges(x int32, update func(y int32, dist int64)) {
 }
 
 // canTransfer reports whether a replica of partition p may move between the two nodes.
-func (f *minCostFlow) canTransfer(p int, from, to int32) bool {
+func (f *minCostFlowBalancer) canTransfer(p int, from, to int32) bool {
 	row := f.ownersOf(p)
 	return !slices.Contains(row, to) && f.domains.canReplaceOwner(row, from, f.domains.zone[to])
 }
@@ -237,7 +237,7 @@ func (f *minCostFlow) canTransfer(p int, from, to int32) bool {
 // Each transfer is checked against the placement rules on its own. That is enough on a shortest path: if two
 // transfers of one partition broke a rule together, a single direct transfer could replace them, and the path would
 // not be the shortest.
-func (f *minCostFlow) moveReplicaAlongShortestPath(x int32) bool {
+func (f *minCostFlowBalancer) moveReplicaAlongShortestPath(x int32) bool {
 	if f.dist[x] == f.takerDist && f.canTake(x) {
 		return true
 	}
@@ -269,7 +269,7 @@ const ringSections = 256
 // When several nodes join, the choice is pseudo-random, so that each donor gives data to many of them. Otherwise
 // repeated growth would form small groups of nodes that share data only with each other. One small group would then
 // bear the whole load of a failed node.
-func (f *minCostFlow) preferredRecipientIndex(p int, donor int32) int {
+func (f *minCostFlowBalancer) preferredRecipientIndex(p int, donor int32) int {
 	if f.joiners == nil {
 		return 0
 	}
@@ -280,7 +280,7 @@ func (f *minCostFlow) preferredRecipientIndex(p int, donor int32) int {
 
 // transferReplica moves a replica of partition p between two nodes. It requires that f.next[from] is the index of p
 // in f.held[from], which saves searching for p.
-func (f *minCostFlow) transferReplica(p int, from, to int32) {
+func (f *minCostFlowBalancer) transferReplica(p int, from, to int32) {
 	row := f.ownersOf(p)
 	row[slices.Index(row, from)] = to
 	h := f.held[from]

@@ -145,8 +145,10 @@ func (l *layout) ownersOf(p int) []int32 {
 	return l.owners[p*l.ownersPerPartition : p*l.ownersPerPartition+l.ownerCount[p]]
 }
 
-// oldOwners returns the owners of partition p in the old ring.
-func (l *layout) oldOwners(p int) []int32 { return l.oldRows[p*l.oldRowWidth : (p+1)*l.oldRowWidth] }
+// oldOwners returns the owners of the partition in the old ring.
+func (l *layout) oldOwners(partition int) []int32 {
+	return l.oldRows[partition*l.oldRowWidth : (partition+1)*l.oldRowWidth]
+}
 
 func (l *layout) addOwner(p int, x int32) {
 	l.owners[p*l.ownersPerPartition+l.ownerCount[p]] = x
@@ -199,12 +201,12 @@ func (l *layout) assignClockwise() {
 // scaleIndex returns i * newLen / oldLen. It uses int64 because the product can overflow 32 bits.
 func scaleIndex(i, newLen, oldLen int) int { return int(int64(i) * int64(newLen) / int64(oldLen)) }
 
-// fillEmptySlots adds owners to every partition that has too few, within the zone and data centre limits. It
+// assignMissingOwners adds owners to every partition that has too few, within the zone and data centre limits. It
 // prefers joining nodes, and then the node furthest below its target replica count.
 //
 // This greedy choice gives each partition its cheapest owners, but may leave the load unbalanced. An early choice
 // never rules out a cheaper result, because the limits are nested: each zone lies within one data centre.
-func (l *layout) fillEmptySlots() {
+func (l *layout) assignMissingOwners() {
 	fits := make([]bool, len(l.domains.dc))
 	for p := range l.partitions {
 		for l.ownerCount[p] < l.ownersPerPartition {

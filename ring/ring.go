@@ -81,13 +81,13 @@ func newRing(epoch uint64, partitions, replicas int, nodes []Node) (*Ring, error
 		r:       owners,
 		shift:   uint(64 - bits.TrailingZeros(uint(partitions))),
 		nodes:   nodes,
-		zone:    numberZones(nodes),
+		zone:    assignZoneNumbers(nodes),
 		changed: make([]uint64, partitions),
 	}, nil
 }
 
-// numberZones numbers the zones and returns the zone number of each node.
-func numberZones(nodes []Node) []int32 {
+// assignZoneNumbers numbers the zones and returns the zone number of each node.
+func assignZoneNumbers(nodes []Node) []int32 {
 	type zoneKey struct{ dc, zone string }
 	number := make(map[zoneKey]int32)
 	zone := make([]int32, len(nodes))

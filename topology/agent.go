@@ -328,7 +328,7 @@ func (a *Agent) handlePrepare(m *message) {
 		a.reply(m, &message{kind: kindReject, acceptorBallot: a.acceptor.promised})
 		return
 	}
-	if m.flag && a.blockCallsForJoinIfEmpty() {
+	if m.flag && a.blockCallsUnlessNodeHasData() {
 		a.reply(m, &message{kind: kindReject, acceptorBallot: a.acceptor.promised, flag: true})
 		return
 	}
@@ -338,7 +338,7 @@ func (a *Agent) handlePrepare(m *message) {
 	if a.fenced && a.acceptor.promised.less(m.ballot) {
 		// Give the pending join more time, but only for a new ballot. If resent requests extended the deadline too,
 		// a proposer that never receives replies could keep reads and writes blocked forever.
-		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.maxTimeBlockedByJoin()))
+		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.maxTimeToBlockCallsForJoin()))
 	}
 	// Persist the promise only if it is new. Otherwise repeated requests would pile up syncs on a slow disk.
 	a.dirty = a.dirty || a.acceptor.promised != m.ballot
@@ -373,9 +373,9 @@ func (a *Agent) decodeNextEpoch(value []byte) (*Epoch, error) {
 	return e, nil
 }
 
-// blockCallsForJoinIfEmpty blocks reads and writes until the next epoch is decided. This keeps an empty cluster empty, so
+// blockCallsUnlessNodeHasData blocks reads and writes until the next epoch is decided. This keeps an empty cluster empty, so
 // that a node can join without copying data. If there already is data, it blocks nothing and returns true.
-func (a *Agent) blockCallsForJoinIfEmpty() (hasData bool) {
+func (a *Agent) blockCallsUnlessNodeHasData() (hasData bool) {
 	if a.fenced {
 		return false
 	}
@@ -386,7 +386,7 @@ func (a *Agent) blockCallsForJoinIfEmpty() (hasData bool) {
 	}
 	a.fenced = true
 	a.dirty = true
-	a.fenceDeadline = a.now.Add(a.maxTimeBlockedByJoin())
+	a.fenceDeadline = a.now.Add(a.maxTimeToBlockCallsForJoin())
 	return false
 }
 
@@ -438,7 +438,7 @@ func (a *Agent) learnEpoch(e *Epoch) {
 		return !a.mayReplaceMember(j.Member) || j.format < e.Format()
 	})
 	if len(a.joiners) > 0 {
-		a.nextAttemptAt = a.now.Add(a.joinBatchDelay())
+		a.nextAttemptAt = a.now.Add(a.delayToCollectJoiningNodes())
 	} else {
 		a.nextAttemptAt = a.now.Add(a.jitter(batchDelay))
 	}
@@ -587,17 +587,17 @@ func (a *Agent) backoff(retry int) time.Duration {
 	return a.jitter(min(initialRetryDelay<<min(retry, 10), maxRetryDelay))
 }
 
-// joinBatchDelay returns how long to collect joining nodes for one epoch. The delay grows with the number of
+// delayToCollectJoiningNodes returns how long to collect joining nodes for one epoch. The delay grows with the number of
 // members, because each member has to store the epoch.
-func (a *Agent) joinBatchDelay() time.Duration {
+func (a *Agent) delayToCollectJoiningNodes() time.Duration {
 	return a.jitter(min(batchDelay*time.Duration(max(a.memberCount()/3, 1)), maxBatchDelay))
 }
 
-// maxTimeBlockedByJoin returns how long a member blocks reads and writes while it waits for a join to be agreed.
+// maxTimeToBlockCallsForJoin returns how long a member blocks reads and writes while it waits for a join to be agreed.
 //
 // A join fails if any member gives up before the slowest has answered. The timeout therefore grows with the cluster
 // size, and doubles after each recent failed attempt.
-func (a *Agent) maxTimeBlockedByJoin() time.Duration {
+func (a *Agent) maxTimeToBlockCallsForJoin() time.Duration {
 	wait := fenceTimeout * time.Duration(max(a.memberCount()/8, 1))
 	limit := maxFenceTimeout
 	if a.joinDelayedCall {
@@ -614,14 +614,14 @@ func (a *Agent) maxTimeBlockedByJoin() time.Duration {
 	return a.jitter(min(min(wait, limit)<<min(a.failures, 3), maxFenceTimeout))
 }
 
-// endJoinSoonerIfCallsWait makes a pending join time out sooner if a client's read or write is waiting for it.
+// shortenJoinTimeoutIfCallsWait makes a pending join time out sooner if a client's read or write is waiting for it.
 // Client calls have priority over joining nodes.
-func (a *Agent) endJoinSoonerIfCallsWait() {
+func (a *Agent) shortenJoinTimeoutIfCallsWait() {
 	if !a.fenced || a.joinDelayedCall || a.cfg.Awaited == nil || !a.cfg.Awaited() {
 		return
 	}
 	a.joinDelayedCall = true
-	if soon := a.now.Add(a.maxTimeBlockedByJoin()); soon.Before(a.fenceDeadline) {
+	if soon := a.now.Add(a.maxTimeToBlockCallsForJoin()); soon.Before(a.fenceDeadline) {
 		a.fenceDeadline = soon
 	}
 }

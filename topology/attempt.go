@@ -45,14 +45,14 @@ func (a *Agent) tickPaxosAttempt() {
 	if a.now.Sub(a.proposedAt) > proposalTimeout {
 		a.proposal = nil
 	}
-	a.endJoinSoonerIfCallsWait()
+	a.shortenJoinTimeoutIfCallsWait()
 	wanted := a.proposal != nil || len(reachableJoiners(a.replacements)) > 0 || (a.hasData && len(reachableJoiners(a.joiners)) > 0)
 	t := a.attempt
 	switch {
 	case a.fenced && !a.now.Before(a.fenceDeadline) && (t == nil || (t.value == nil && (t.join || t.probing))):
-		a.startPrepare(false)
+		a.startPaxosPrepare(false)
 	case (t == nil || t.probing) && wanted && !a.now.Before(a.nextAttemptAt):
-		a.startPrepare(false)
+		a.startPaxosPrepare(false)
 	case t == nil && len(reachableJoiners(a.joiners)) > 0 && !a.now.Before(a.nextAttemptAt):
 		a.askIfMembersHaveData()
 	case t != nil && t.probing && len(reachableJoiners(a.joiners)) == 0:
@@ -79,9 +79,9 @@ func (a *Agent) askIfMembersHaveData() {
 	a.advancePaxosAttempt()
 }
 
-// startPrepare starts Paxos phase 1 with a ballot above all ballots seen so far.
-func (a *Agent) startPrepare(forJoin bool) {
-	if forJoin && a.blockCallsForJoinIfEmpty() {
+// startPaxosPrepare starts Paxos phase 1 with a ballot above all ballots seen so far.
+func (a *Agent) startPaxosPrepare(forJoin bool) {
+	if forJoin && a.blockCallsUnlessNodeHasData() {
 		a.attempt = nil
 		a.recordClusterHasData()
 		return
@@ -95,7 +95,7 @@ func (a *Agent) startPrepare(forJoin bool) {
 		t.recordPromise(a.selfIndex, a.acceptor.accepted, a.acceptor.value)
 	}
 	a.attempt = t
-	a.fenceDeadline = a.now.Add(a.maxTimeBlockedByJoin())
+	a.fenceDeadline = a.now.Add(a.maxTimeToBlockCallsForJoin())
 	a.sendPendingRequests()
 	a.advancePaxosAttempt()
 }
@@ -128,7 +128,7 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 		// The join assumed an empty cluster, but a member has data. Start a new ballot without that assumption.
 		// Simply giving up would leave other members blocking reads and writes, which they do until an epoch is
 		// decided.
-		a.startPrepare(false)
+		a.startPaxosPrepare(false)
 	case m.kind == kindReject:
 		a.abandonPaxosAttempt()
 	}
@@ -143,7 +143,7 @@ func (a *Agent) advancePaxosAttempt() {
 	}
 	if t.probing {
 		if t.probed.len() == t.voterCount {
-			a.startPrepare(true)
+			a.startPaxosPrepare(true)
 		}
 		return
 	}
@@ -206,7 +206,7 @@ func (a *Agent) buildProposal(forJoin bool) []byte {
 	if e == nil {
 		return nil
 	} else if e.Movable() {
-		e = a.withCurrentAddresses(a.withFormerUIDs(e))
+		e = a.withCurrentAddresses(a.withMemberUIDHistory(e))
 	}
 	b, _ := e.AppendBinary(nil)
 	return b
@@ -257,7 +257,7 @@ func (a *Agent) abandonPaxosAttempt() {
 	a.failures++
 	wait := a.backoff(a.failures)
 	a.nextAttemptAt = a.now.Add(wait)
-	a.fenceDeadline = a.now.Add(a.maxTimeBlockedByJoin() + wait)
+	a.fenceDeadline = a.now.Add(a.maxTimeToBlockCallsForJoin() + wait)
 }
 
 // abandonIfPreempted abandons the running attempt if its ballot is below b.

@@ -113,7 +113,7 @@ func (a *Agent) tickBootstrap() {
 		return
 	}
 	before := f.voters
-	f.voters, f.waitReason = a.bootstrapVoters()
+	f.voters, f.waitReason = a.votersForNewCluster()
 	if !slices.Equal(before, f.voters) {
 		// Drop the running Paxos attempt. It counts votes by index in the list of voters, which has just changed.
 		a.attempt = nil
@@ -122,7 +122,7 @@ func (a *Agent) tickBootstrap() {
 		f.quorumSince = a.now
 	}
 	delay := gatherDelay
-	if len(f.absentSeeds()) > 0 {
+	if len(f.unreachableSeeds()) > 0 {
 		delay = absentSeedDelay
 	}
 	switch {
@@ -143,7 +143,7 @@ func (a *Agent) handleBootstrapMessage(m *message) {
 		return
 	}
 	if m.kind == kindJoin || m.kind == kindRollCall || m.kind == kindRollCallReply {
-		a.recordBootstrapPeer(m)
+		a.recordDiscoveredPeer(m)
 		return
 	}
 	from := slices.IndexFunc(f.voters, m.from.Is)
@@ -182,7 +182,7 @@ func (a *Agent) withBootstrapBackoff(wait time.Duration) time.Duration {
 // proposeFirstEpoch starts Paxos phase 1 for the first epoch.
 //
 // Forming a cluster takes q votes, where q is normally Terms.Expect. The Paxos proposer always waits for a
-// majority, so it is told that there are 2q−1 voters. Any two quorums still overlap, because bootstrapVoters allows
+// majority, so it is told that there are 2q−1 voters. Any two quorums still overlap, because votersForNewCluster allows
 // at most 2q−1 seeds.
 func (a *Agent) proposeFirstEpoch() {
 	a.maxBallotRound = max(a.maxBallotRound, a.acceptor.promised.round) + 1
@@ -228,7 +228,7 @@ func (a *Agent) advanceBootstrap() {
 func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 	f := &a.bootstrap
 	terms := a.cfg.Terms
-	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.answeringNodes(f.voters)}
+	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.reachableNodes(f.voters)}
 	if terms.Policy.Owners > 0 || terms.Source != 0 {
 		// Start the cluster with only the seeds that voted. The other nodes' settings have not been checked, and
 		// might name a different ownership policy or a different backup to restore.

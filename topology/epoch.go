@@ -277,12 +277,12 @@ func (d *epochBuilder) endMove(finalRing *ring.Ring) {
 func (d *epochBuilder) finish() (_ *Epoch, err error) {
 	slices.SortFunc(d.entries, func(a, b memberEntry) int { return cmp.Compare(a.ID, b.ID) })
 	e := d.Epoch
-	if e.Ring, err = d.ringWithMembers(d.Ring); err != nil {
+	if e.Ring, err = d.ringWithUpdatedMemberList(d.Ring); err != nil {
 		return nil, err
 	}
 	if d.Move != nil {
 		e.Move = &Move{Since: d.Move.Since, Stamp: d.Move.Stamp}
-		if e.Move.To, err = d.ringWithMembers(d.Move.To); err != nil {
+		if e.Move.To, err = d.ringWithUpdatedMemberList(d.Move.To); err != nil {
 			return nil, err
 		}
 	}
@@ -306,8 +306,8 @@ func (d *epochBuilder) finish() (_ *Epoch, err error) {
 	return &e, nil
 }
 
-// ringWithMembers returns a copy of r that lists the builder's members. Members that are not in r own nothing.
-func (d *epochBuilder) ringWithMembers(r *ring.Ring) (*ring.Ring, error) {
+// ringWithUpdatedMemberList returns a copy of r that lists the builder's members. Members that are not in r own nothing.
+func (d *epochBuilder) ringWithUpdatedMemberList(r *ring.Ring) (*ring.Ring, error) {
 	nodes := make([]ring.Node, len(d.entries))
 	for i, s := range d.entries {
 		nodes[i] = ring.Node{ID: s.ID, Zone: s.Zone, DataCenter: s.DataCenter}

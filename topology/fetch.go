@@ -135,13 +135,13 @@ func Sender(msg []byte) (addr string, cluster [16]byte) {
 
 // Answer decodes the reply to a request for epochs (see [Inquiry]). It returns the last epoch in the reply, and
 // whether that is the sender's newest. It returns nil for any other message.
-func Answer(inquiryReply []byte) (e *Epoch, isNewest bool) {
-	m, err := decodeMessage(inquiryReply)
+func Answer(replyToEpochRequest []byte) (lastEpoch *Epoch, isNewest bool) {
+	m, err := decodeMessage(replyToEpochRequest)
 	if err != nil || m.kind != kindChain || len(m.epochs) == 0 {
 		return nil, false
 	}
-	if e, err = DecodeEpoch(m.epochs[len(m.epochs)-1]); err != nil {
+	if lastEpoch, err = DecodeEpoch(m.epochs[len(m.epochs)-1]); err != nil {
 		return nil, false
 	}
-	return e, e.Number >= m.epoch
+	return lastEpoch, lastEpoch.Number >= m.epoch
 }

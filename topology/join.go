@@ -217,7 +217,7 @@ func (a *Agent) handleJoinRequest(m *message) {
 		return
 	}
 	if len(a.joiners) == 0 {
-		a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.joinBatchDelay()))
+		a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.delayToCollectJoiningNodes()))
 	}
 	a.joiners = append(a.joiners, a.recordJoinRequest(joiner{}, m))
 }

@@ -39,7 +39,7 @@ func (a *Agent) Force(now time.Time, next *Epoch) (Effects, error) {
 	}
 	err := a.checkMembersSupportFormat(next)
 	if err == nil {
-		a.announceEpoch(a.withFormerUIDs(next))
+		a.announceEpoch(a.withMemberUIDHistory(next))
 	}
 	return a.takeEffects(), err
 }
@@ -97,9 +97,9 @@ func (a *Agent) membersLackingFormat(e *Epoch, format int, ignoredIDs ...string)
 	return outdatedIDs
 }
 
-// withFormerUIDs returns e with a record of the UIDs that each member had before its data directory was replaced.
+// withMemberUIDHistory returns e with a record of the UIDs that each member had before its data directory was replaced.
 // It collects them from the earlier epochs, which are discarded once e is adopted.
-func (a *Agent) withFormerUIDs(e *Epoch) *Epoch {
+func (a *Agent) withMemberUIDHistory(e *Epoch) *Epoch {
 	if a.Current().Movable() {
 		return e
 	}

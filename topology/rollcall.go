@@ -83,7 +83,7 @@ func (a *Agent) answerRollCall(m *message) {
 	case m.name != a.cfg.Name:
 	case m.from.Is(a.cfg.Self):
 		answer.setMaxEpochFormat(a.maxReadableFormat())
-		a.recordBootstrapPeer(answer)
+		a.recordDiscoveredPeer(answer)
 	case cur != nil && cur.memberIndex(m.from) >= 0:
 		// The sender is a member, but has missed the announcement of the first epoch.
 		a.sendEpochsAfter(m.from.Addr, 0)
@@ -92,9 +92,9 @@ func (a *Agent) answerRollCall(m *message) {
 	}
 }
 
-// recordBootstrapPeer records a node that was discovered during bootstrap: the sender of a poll, a reply to a poll,
+// recordDiscoveredPeer records a node that was discovered during bootstrap: the sender of a poll, a reply to a poll,
 // or a join request.
-func (a *Agent) recordBootstrapPeer(m *message) {
+func (a *Agent) recordDiscoveredPeer(m *message) {
 	r := &a.bootstrap.rollCall
 	if m.name != a.cfg.Name || checkMember(m.from) != nil {
 		return
@@ -110,13 +110,13 @@ func (a *Agent) recordBootstrapPeer(m *message) {
 	}
 }
 
-// bootstrapVoters returns the seeds that may vote on forming a new cluster, or an error that explains why this node
+// votersForNewCluster returns the seeds that may vote on forming a new cluster, or an error that explains why this node
 // must wait.
 //
 // To keep two clusters from forming, the required number of votes (Terms.Expect) must be a majority of the seeds
 // (rule: one-founding). If owners are chosen automatically (see [Policy]), the number of nodes is not known in
 // advance, and every seed must vote.
-func (a *Agent) bootstrapVoters() (voters []Member, err error) {
+func (a *Agent) votersForNewCluster() (voters []Member, err error) {
 	r := &a.bootstrap.rollCall
 	terms := a.cfg.Terms
 	if r.survey.Wait != nil {
@@ -147,7 +147,7 @@ func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 				voters[same].Addr, p.Addr, p.ID)
 		}
 	}
-	absent := r.absentSeeds()
+	absent := r.unreachableSeeds()
 	switch maxNodes := len(voters) + len(absent); {
 	case terms.Policy.Owners > 0 && len(absent) > 0:
 		return nil, fmt.Errorf("topology: the seeds at %s do not answer, and may be members of a cluster; "+
@@ -177,8 +177,8 @@ func (r *rollCall) isNodeReachable(addr string) bool {
 	return ok && r.answers[p.Addr].Member == p.Member
 }
 
-// absentSeeds returns the addresses of the seeds that do not answer.
-func (r *rollCall) absentSeeds() []string {
+// unreachableSeeds returns the addresses of the seeds that do not answer.
+func (r *rollCall) unreachableSeeds() []string {
 	return slices.DeleteFunc(slices.Clone(r.survey.Addrs), r.isNodeReachable)
 }
 
@@ -188,9 +188,9 @@ func (r *rollCall) allSupportEpochFormat(nodes []Member, format int) bool {
 	return !slices.ContainsFunc(nodes, func(m Member) bool { return r.answers[m.Addr].format < format })
 }
 
-// answeringNodes returns the voters and the other reachable nodes discovered during bootstrap, sorted by ID. If two
+// reachableNodes returns the voters and the other reachable nodes discovered during bootstrap, sorted by ID. If two
 // nodes share an ID or UID, only the first is included.
-func (r *rollCall) answeringNodes(voters []Member) []Member {
+func (r *rollCall) reachableNodes(voters []Member) []Member {
 	all := slices.Clone(voters)
 	for _, addr := range slices.Sorted(maps.Keys(r.answers)) {
 		p := r.answers[addr]

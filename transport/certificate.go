@@ -101,7 +101,7 @@ func (s *tlsSettings) advertisedAddr(listenAddr string, boundAddr net.Addr) stri
 			c := s.userConfig
 			if c.GetConfigForClient != nil {
 				if fresh, err := c.GetConfigForClient(hello); fresh != nil && err == nil {
-					c = s.inheritUnsetFields(fresh)
+					c = s.fillUnsetFromUserConfig(fresh)
 				}
 			}
 			mine, _ := candidateCertificates(c, hello)

@@ -191,7 +191,7 @@ func (c *Clients) authenticateClient(nc net.Conn, mine, theirs hello, transcript
 	if state.NegotiatedProtocol == clientALPN && len(state.VerifiedChains) > 0 {
 		v.Certificate = state.VerifiedChains[0][0]
 	}
-	pass, refusal := c.admit(&v, transcript.keyMatcher(got[1:], clientRole))
+	pass, refusal := c.admit(&v, transcript.proofVerifier(got[1:], clientRole))
 	if err := checkClientVersion(theirs.identity, mine.identity); err != nil {
 		refusal = err
 	}
@@ -259,7 +259,7 @@ func (r Responder) TryReply(head, body []byte) bool {
 	if r.c == nil {
 		return true
 	}
-	s := newScratch()
+	s := getScratchBuffer()
 	s.b = append(appendReplyHeader(s.b, r.id), head...)
 	var err error
 	if c, ok := r.c.(*streamConn); ok {

@@ -58,7 +58,7 @@ func (m *Mux) Hold() {
 // Release undoes one call of Hold. Delayed messages are written once no Hold is outstanding.
 func (m *Mux) Release() {
 	if m != nil && m.coalescer != nil {
-		m.coalescer.releaseWriteDelay()
+		m.coalescer.releaseHoldAndMaybeFlush()
 	}
 }
 
@@ -76,7 +76,7 @@ func (wc *writeCoalescer) yieldToSenders() {
 	}
 }
 
-func (wc *writeCoalescer) releaseWriteDelay() {
+func (wc *writeCoalescer) releaseHoldAndMaybeFlush() {
 	if wc.holds.Add(-1) > 0 && wc.releases.Add(1) < maxCoalesceReleases {
 		return
 	}

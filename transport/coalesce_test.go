@@ -68,6 +68,6 @@ func FuzzPreview(f *testing.F) {
 	f.Add(bytes.Repeat(appendFrame(nil, checksum(msg, nil), msg, nil), 2*previewFrames))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		in := inboundHandler{m: &Mux{cfg: MuxConfig{Preview: func(calls []Preview) { require.LessOrEqual(t, len(calls), previewFrames) }}}}
-		in.offerCallsForPrefetch(b)
+		in.prefetchForBufferedCalls(b)
 	})
 }

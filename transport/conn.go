@@ -154,7 +154,7 @@ func (c *streamConn) runHandshake(nc net.Conn, dialedAddr string) (net.Conn, err
 	cfg := c.e.handshakeConfig(c.host)
 	if dialer {
 		toAddr := cfg.withDialSecret(c.credential)
-		toAddr.Identity = func() Identity { return c.e.cfg.identityFor(Identity{Addr: dialedAddr}) }
+		toAddr.Identity = func() Identity { return c.e.cfg.identityToPresentTo(Identity{Addr: dialedAddr}) }
 		cfg = &toAddr
 	}
 	id, err := handshake(sc, cfg, dialer)
@@ -270,7 +270,7 @@ func (r *frameReader) deliverFrames() (frames, size int, err error) {
 			c.out.readerWillFlush.Store(true)
 		}
 		if in, ok := c.h.(*inboundHandler); ok && frames%previewFrames == 0 {
-			in.offerCallsForPrefetch(r.buf[from:r.n])
+			in.prefetchForBufferedCalls(r.buf[from:r.n])
 		}
 		err = c.deliverMessage(msg)
 		frames++
@@ -383,7 +383,7 @@ func newMemoryBudget(bytes int) *memoryBudget {
 	return &memoryBudget{acquireLock: make(chan struct{}, 1), units: make(chan struct{}, (bytes+budgetUnit-1)/budgetUnit)}
 }
 
-func budgetUnitsFor(bytes int) int { return (bytes + budgetUnit - 1) / budgetUnit }
+func bytesToMemoryBudgetUnits(bytes int) int { return (bytes + budgetUnit - 1) / budgetUnit }
 
 // acquire waits until it can reserve the given number of bytes. It returns false if done is closed first. The wait
 // is finite, because readers that hold units make progress or fail within FrameTimeout.
@@ -394,7 +394,7 @@ func (b *memoryBudget) acquire(bytes int, done <-chan struct{}) bool {
 		return false
 	}
 	defer func() { <-b.acquireLock }()
-	for i := range min(budgetUnitsFor(bytes), cap(b.units)) {
+	for i := range min(bytesToMemoryBudgetUnits(bytes), cap(b.units)) {
 		select {
 		case b.units <- struct{}{}:
 		case <-done:
@@ -409,7 +409,7 @@ func (b *memoryBudget) acquire(bytes int, done <-chan struct{}) bool {
 
 // release frees bytes that were reserved by acquire.
 func (b *memoryBudget) release(bytes int) {
-	for range min(budgetUnitsFor(bytes), cap(b.units)) {
+	for range min(bytesToMemoryBudgetUnits(bytes), cap(b.units)) {
 		<-b.units
 	}
 }

@@ -194,7 +194,7 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 	if !fromClient {
 		// Encode the hello again now that the peer is known, because Config.Incognito may hide this node's cluster
 		// ID from that peer.
-		mine.identity = cfg.identityFor(theirs.identity)
+		mine.identity = cfg.identityToPresentTo(theirs.identity)
 		sent, err = appendHello(nil, mine)
 		if err != nil {
 			return Identity{}, err
@@ -249,7 +249,7 @@ func authenticateDialerAndReply(nc net.Conn, cfg *Config, refusal error, transcr
 	if err == nil {
 		// The dialer's copy of the key may have different surrounding whitespace. If so, reply using the dialer's
 		// variant.
-		variant, _ := findWhitespaceVariant(string(cfg.ClusterKey), transcript.keyMatcher(got[1:], dialerRole))
+		variant, _ := findWhitespaceVariant(string(cfg.ClusterKey), transcript.proofVerifier(got[1:], dialerRole))
 		if variant != "" {
 			transcript = transcript.withKey(variant)
 		}
@@ -311,8 +311,8 @@ func (t handshakeTranscript) withKey(key string) handshakeTranscript {
 	return t
 }
 
-// keyMatcher returns a function that reports whether the HMAC in peerProof was computed with a given key.
-func (t handshakeTranscript) keyMatcher(peerProof []byte, role string) func(key string) bool {
+// proofVerifier returns a function that reports whether the HMAC in peerProof was computed with a given key.
+func (t handshakeTranscript) proofVerifier(peerProof []byte, role string) func(key string) bool {
 	return func(key string) bool { return hmac.Equal(peerProof, t.withKey(key).proof(role)) }
 }
 

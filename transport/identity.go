@@ -51,11 +51,11 @@ func (id Identity) withDefaultVersions() Identity {
 	return id
 }
 
-// identityFor returns the identity that this endpoint presents to the given peer. It omits the cluster ID if
+// identityToPresentTo returns the identity that this endpoint presents to the given peer. It omits the cluster ID if
 // Config.Incognito says to hide the ID from that peer.
-func (c *Config) identityFor(other Identity) Identity {
+func (c *Config) identityToPresentTo(peer Identity) Identity {
 	id := c.Identity().withDefaultVersions()
-	if c.Incognito != nil && c.Incognito(other) {
+	if c.Incognito != nil && c.Incognito(peer) {
 		id.Cluster = [16]byte{}
 	}
 	return id

@@ -26,9 +26,9 @@ const (
 	minBytesPerSecond = 128 << 10
 )
 
-// silenceState tracks how long a connection has had pending calls without receiving anything. Only
+// peerSilenceTracker tracks how long a connection has had pending calls without receiving anything. Only
 // sweepExpiredCalls accesses it.
-type silenceState struct {
+type peerSilenceTracker struct {
 	length          time.Duration
 	pings           int
 	probe           *probeHandler
@@ -44,7 +44,7 @@ func (pc *peerConn) closeIfUnresponsive(expiredCalls int, callsRemain bool) {
 	}
 	switch {
 	case heard:
-		pc.silence = silenceState{}
+		pc.silence = peerSilenceTracker{}
 		return
 	case expiredCalls == 0 && !callsRemain, !pc.open.Load():
 		return
@@ -110,16 +110,16 @@ func (pc *peerConn) probeSilentConn() {
 	}
 }
 
-// A recentLargestMessage records the size of the largest message that a connection has sent recently. It is used to tell a
+// A recentMaxMessageSize records the size of the largest message that a connection has sent recently. It is used to tell a
 // slow transfer from a dead connection.
-type recentLargestMessage struct {
+type recentMaxMessageSize struct {
 	bytes   int
 	expires time.Time
 }
 
 func (pc *peerConn) recordLargeMessageSize(bytes int) {
 	if last := pc.sentLarge.Load(); last == nil || bytes >= last.bytes || now().After(last.expires) {
-		pc.sentLarge.Store(&recentLargestMessage{bytes, now().Add(pc.p.m.cfg.Limits.frameTimeout())})
+		pc.sentLarge.Store(&recentMaxMessageSize{bytes, now().Add(pc.p.m.cfg.Limits.frameTimeout())})
 	}
 }
 

@@ -118,7 +118,7 @@ func (m *Mux) Peer(addr string) *Peer {
 	return p
 }
 
-// newBulkPeer returns a second handle to the same node as main, for large messages. Mux.Peer never returns this
+// newBulkPeer returns a second handle to the same node as regularPeer, for large messages. Mux.Peer never returns this
 // handle.
 func (m *Mux) newBulkPeer(regularPeer *Peer) *Peer {
 	m.mu.Lock()

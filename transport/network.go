@@ -274,7 +274,7 @@ func (e *memEndpoint) Dial(addr string, h Handler) Conn {
 		n.o.Schedule(n.o.Now(), func() { c.closeWithError(errRefused, false) })
 		return c
 	}
-	mine := e.cfg.identityFor(Identity{Addr: addr})
+	mine := e.cfg.identityToPresentTo(Identity{Addr: addr})
 	n.transmit(Link{e.name, target.name}, func() { target.accept(c, mine) }, nil)
 	return c
 }
@@ -293,7 +293,7 @@ func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 	}
 	mine := e.cfg.Identity().withDefaultVersions()
 	if !from.e.cfg.AsClient {
-		mine = e.cfg.identityFor(theirs)
+		mine = e.cfg.identityToPresentTo(theirs)
 	}
 	var err error
 	if dialer := &from.e.cfg; dialer.AsClient {
@@ -337,7 +337,7 @@ func (e *memEndpoint) notifyRefused(dialer *memEndpoint, err error) {
 		return
 	}
 	if dialer.cfg.AsClient && errors.Is(err, ErrTLS) {
-		err = notNodeError{err}
+		err = nonNodeDialerError{err}
 	}
 	e.cfg.Refused(dialer.name+":0", err)
 }
@@ -350,9 +350,9 @@ type Chances struct {
 	MinDelay, MaxDelay time.Duration // Delays are uniformly distributed in this range.
 }
 
-// Fate returns the faults for the n-th message on l. Use it as NetworkOptions.Fate.
-func (c Chances) Fate(l Link, n uint64) Fate {
-	h := seededHash(c.Seed, l.From, l.To, n)
+// Fate returns the faults for the message with the given number on l. Use it as NetworkOptions.Fate.
+func (c Chances) Fate(l Link, messageNumber uint64) Fate {
+	h := seededHash(c.Seed, l.From, l.To, messageNumber)
 	f := Fate{Drop: drawWithProbability(splitMix64(h^1), c.Drop), Delay: c.MinDelay}
 	if drawWithProbability(splitMix64(h^2), c.Duplicate) {
 		f.Copies = 1

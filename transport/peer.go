@@ -114,7 +114,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	if p.isBulk {
 		l.recordBulkCallTimeout(remaining)
 	}
-	s := newScratch()
+	s := getScratchBuffer()
 	s.b = append(appendCallHeader(s.b, op, remaining, id), head...)
 	err = l.c.Send(s.b, body)
 	s.free()
@@ -135,7 +135,7 @@ func (p *Peer) Send(op uint8, head, body []byte) error {
 	if err != nil {
 		return err
 	}
-	s := newScratch()
+	s := getScratchBuffer()
 	s.b = append(appendOneWayHeader(s.b, op), head...)
 	err = l.c.Send(s.b, body)
 	s.free()
@@ -248,8 +248,8 @@ type peerConn struct {
 	// it.
 	holdingWrites bool
 
-	silence   silenceState
-	sentLarge atomic.Pointer[recentLargestMessage]
+	silence   peerSilenceTracker
+	sentLarge atomic.Pointer[recentMaxMessageSize]
 	// longestBulkTimeout is the longest timeout, in nanoseconds, of any call with a large message since the
 	// connection was last idle.
 	longestBulkTimeout atomic.Int64

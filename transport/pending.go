@@ -16,7 +16,7 @@ type Completion interface {
 	Complete(tag uint64, reply []byte, err error)
 }
 
-// A callRing is a lock-free ring of slots for the calls that await a reply.
+// A pendingCallRing is a lock-free ring of slots for the calls that await a reply.
 //
 // A call takes the next ID and claims the slot at ID mod size. If an older call still occupies the slot, the new
 // call skips far ahead, because stuck calls were usually made together and occupy adjacent slots. Stuck calls thus
@@ -31,9 +31,9 @@ type Completion interface {
 //
 // Most peers of a large cluster get few calls, so slots are allocated on demand, in blocks. If the first block is
 // empty, a call wraps around to it early instead of allocating another block.
-type callRing struct {
+type pendingCallRing struct {
 	size   uint64 // number of slots; a power of two
-	blocks []atomic.Pointer[slotBlock]
+	blocks []atomic.Pointer[callSlotBlock]
 	// used has a flag for each block of slots that may hold calls. The scan for timeouts skips the other blocks. To
 	// avoid missing a concurrent call, the scan clears the flag before reading a block, and addCall sets it after
 	// filling a slot.
@@ -45,7 +45,7 @@ type callRing struct {
 	full atomic.Bool
 }
 
-type slotBlock [blockSlots]callSlot
+type callSlotBlock [blockSlots]callSlot
 
 type callSlot struct {
 	id       atomic.Uint64
@@ -62,20 +62,20 @@ const (
 	maxProbes = 64
 )
 
-// newCallRing returns a ring with at least n slots.
-func newCallRing(n int) *callRing {
+// newPendingCallRing returns a ring with at least n slots.
+func newPendingCallRing(n int) *pendingCallRing {
 	size := 1
 	for size < n {
 		size <<= 1
 	}
 	blocks := (size + blockSlots - 1) / blockSlots
-	p := &callRing{size: uint64(size), blocks: make([]atomic.Pointer[slotBlock], blocks), used: make([]atomic.Bool, blocks)}
-	p.blocks[0].Store(new(slotBlock))
+	p := &pendingCallRing{size: uint64(size), blocks: make([]atomic.Pointer[callSlotBlock], blocks), used: make([]atomic.Bool, blocks)}
+	p.blocks[0].Store(new(callSlotBlock))
 	return p
 }
 
 // slot returns the slot for id, or nil if its block has not been allocated.
-func (r *callRing) slot(id uint64) *callSlot {
+func (r *pendingCallRing) slot(id uint64) *callSlot {
 	i := id & (r.size - 1)
 	if b := r.blocks[i/blockSlots].Load(); b != nil {
 		return &b[i%blockSlots]
@@ -85,20 +85,20 @@ func (r *callRing) slot(id uint64) *callSlot {
 
 // ensureSlot finds a slot for a new call when the slot for id has not been allocated yet. It either allocates a
 // block of slots, or saves that memory by giving the call a later ID, whose slot is at the start of the ring.
-func (r *callRing) ensureSlot(id uint64, firstProbe bool) (callID uint64, slot *callSlot) {
+func (r *pendingCallRing) ensureSlot(id uint64, isFirstAttempt bool) (callID uint64, slot *callSlot) {
 	// Wrap around to the first block of slots if it is marked unused. The scan for timeouts briefly marks even a
 	// full block as unused. So wrap only once per call, or the call could spend all its attempts on a full block.
-	if firstProbe && !r.used[0].Load() {
+	if isFirstAttempt && !r.used[0].Load() {
 		id = r.next.Add(r.size - id%r.size)
 	}
 	if r.slot(id) == nil {
-		r.blocks[id%r.size/blockSlots].CompareAndSwap(nil, new(slotBlock))
+		r.blocks[id%r.size/blockSlots].CompareAndSwap(nil, new(callSlotBlock))
 	}
 	return id, r.slot(id)
 }
 
 // addCall stores a call and returns its ID. It returns false if the ring is full.
-func (r *callRing) addCall(c Completion, tag uint64, deadline int64) (callID uint64, added bool) {
+func (r *pendingCallRing) addCall(c Completion, tag uint64, deadline int64) (callID uint64, added bool) {
 	if r.full.Load() {
 		return 0, false
 	}
@@ -114,7 +114,7 @@ func (r *callRing) addCall(c Completion, tag uint64, deadline int64) (callID uin
 }
 
 // storeInFreeSlot stores a call in the first free slot that it finds within maxProbes attempts.
-func (r *callRing) storeInFreeSlot(c Completion, tag uint64, deadline int64) (callID uint64, stored bool) {
+func (r *pendingCallRing) storeInFreeSlot(c Completion, tag uint64, deadline int64) (callID uint64, stored bool) {
 	mask := r.size - 1
 	leap := max(1, r.size/maxProbes)
 	for i := range min(maxProbes, r.size) {
@@ -146,7 +146,7 @@ func (r *callRing) storeInFreeSlot(c Completion, tag uint64, deadline int64) (ca
 }
 
 // takeCall removes and returns the call with the given ID. ok is false if no such call is pending.
-func (r *callRing) takeCall(id uint64) (c Completion, tag uint64, ok bool) {
+func (r *pendingCallRing) takeCall(id uint64) (c Completion, tag uint64, ok bool) {
 	if id == 0 || id == slotLocked {
 		return nil, 0, false
 	}
@@ -166,7 +166,7 @@ func (r *callRing) takeCall(id uint64) (c Completion, tag uint64, ok bool) {
 
 // failExpiredCalls completes with err every call whose deadline is not after now. It returns the number of expired
 // calls, and whether other calls are still pending.
-func (r *callRing) failExpiredCalls(now int64, err error) (expired int, callsRemain bool) {
+func (r *pendingCallRing) failExpiredCalls(now int64, err error) (expired int, callsRemain bool) {
 	// When failing all calls, scan even the blocks that are marked unused. A concurrent check for timeouts briefly
 	// marks a block unused although it still holds calls.
 	failingAll := now == math.MaxInt64
@@ -205,7 +205,7 @@ func (r *callRing) failExpiredCalls(now int64, err error) (expired int, callsRem
 
 // isIdle reports whether the ring is known to hold no calls. After the last call has completed, the result stays
 // false until failExpiredCalls runs again.
-func (r *callRing) isIdle() bool {
+func (r *pendingCallRing) isIdle() bool {
 	for b := range r.used {
 		if r.used[b].Load() {
 			return false
@@ -220,26 +220,26 @@ const (
 	// same throughput. A nearby peer keeps a low limit, so that few calls get stuck if it hangs.
 	roundTripPerRing = 20 * time.Millisecond
 	ringBits         = 2
-	// The top ringBits bits of a call ID say which callRing holds the call. Shifting by ringShift extracts them.
+	// The top ringBits bits of a call ID say which pendingCallRing holds the call. Shifting by ringShift extracts them.
 	ringShift = 64 - ringBits
 )
 
 // pendingCalls holds the calls that await a reply from one peer. Its methods delegate to one or more callRings.
 type pendingCalls struct {
 	// Each ring is allocated when all earlier rings are full.
-	rings [1 << ringBits]atomic.Pointer[callRing]
+	rings [1 << ringBits]atomic.Pointer[pendingCallRing]
 }
 
 func newPendingCalls(capacity int) *pendingCalls {
 	f := new(pendingCalls)
-	f.rings[0].Store(newCallRing(capacity))
+	f.rings[0].Store(newPendingCallRing(capacity))
 	return f
 }
 
 func (p *pendingCalls) addCall(c Completion, tag uint64, deadline int64, roundTrip time.Duration) (callID uint64, added bool) {
 	for i := range min(1+int(roundTrip/roundTripPerRing), len(p.rings)) {
 		if p.rings[i].Load() == nil {
-			p.rings[i].CompareAndSwap(nil, newCallRing(int(p.rings[0].Load().size)))
+			p.rings[i].CompareAndSwap(nil, newPendingCallRing(int(p.rings[0].Load().size)))
 		}
 		id, ok := p.rings[i].Load().addCall(c, tag, deadline)
 		if ok {

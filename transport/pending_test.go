@@ -13,7 +13,7 @@ import (
 )
 
 func TestPendingFullNeverSpins(t *testing.T) {
-	p := newCallRing(4096)
+	p := newPendingCallRing(4096)
 	for i := range 4096 {
 		id, ok := p.addCall(nil, 0, 0)
 		require.True(t, ok, "slot %d of 4096", i)
@@ -36,7 +36,7 @@ func TestPendingFullNeverSpins(t *testing.T) {
 }
 
 func TestPendingStaysSmallForFewCalls(t *testing.T) {
-	p, last := newCallRing(4096), uint64(0)
+	p, last := newPendingCallRing(4096), uint64(0)
 	for range 5000 {
 		id, ok := p.addCall(nil, 0, 0)
 		require.True(t, ok)
@@ -55,7 +55,7 @@ func TestPendingStaysSmallForFewCalls(t *testing.T) {
 
 // The sweeper may stand still while the first block looks idle.
 func TestPendingClaimDuringSweep(t *testing.T) {
-	p := newCallRing(4096)
+	p := newPendingCallRing(4096)
 	for range 2 * blockSlots {
 		p.used[0].Store(false)
 		_, ok := p.addCall(nil, 0, 0)
@@ -65,7 +65,7 @@ func TestPendingClaimDuringSweep(t *testing.T) {
 
 // Calls that hang, alone or side by side, are passed over.
 func TestPendingStuckSlots(t *testing.T) {
-	p := newCallRing(256)
+	p := newPendingCallRing(256)
 	done := completion(func(uint64, []byte, error) {})
 	for range 100 { // hang for ever
 		_, ok := p.addCall(done, 0, 0)
@@ -81,7 +81,7 @@ func TestPendingStuckSlots(t *testing.T) {
 }
 
 func TestPendingTakesOnce(t *testing.T) {
-	p := newCallRing(8)
+	p := newPendingCallRing(8)
 	done := completion(func(uint64, []byte, error) {})
 	id, _ := p.addCall(done, 1, 0)
 	_, _, ok := p.takeCall(id + 8) // the same slot, another call
@@ -96,7 +96,7 @@ func TestPendingTakesOnce(t *testing.T) {
 }
 
 func TestPendingExpire(t *testing.T) {
-	p := newCallRing(256)
+	p := newPendingCallRing(256)
 	var ended []uint64
 	done := completion(func(tag uint64, _ []byte, err error) {
 		require.ErrorIs(t, err, ErrDeadline)
@@ -120,7 +120,7 @@ func TestPendingExpire(t *testing.T) {
 
 // Whatever replies, sweeps and lost connections do at once, a call ends once.
 func TestPendingRace(t *testing.T) {
-	p := newCallRing(64)
+	p := newPendingCallRing(64)
 	var ended [4 * 5000]atomic.Int32
 	done := completion(func(tag uint64, _ []byte, _ error) { ended[tag].Add(1) })
 	stop := make(chan struct{})

@@ -35,7 +35,7 @@ func (r Responder) Reply(head, body []byte) {
 	if r.c == nil {
 		return
 	}
-	s := newScratch()
+	s := getScratchBuffer()
 	s.b = append(appendReplyHeader(s.b, r.id), head...)
 	err := r.c.Send(s.b, body)
 	s.free()
@@ -47,7 +47,7 @@ func (r Responder) Fail(code uint8, text string) {
 	if r.c == nil {
 		return
 	}
-	s := newScratch()
+	s := getScratchBuffer()
 	s.b = appendFailureMessage(s.b, r.id, code, text)
 	err := r.c.Send(s.b, nil)
 	s.free()
@@ -74,7 +74,7 @@ func (f *Flusher) Reply(r Responder, head, body []byte) {
 	if r.c == nil {
 		return
 	}
-	s := newScratch()
+	s := getScratchBuffer()
 	s.b = append(appendReplyHeader(s.b, r.id), head...)
 	err := r.c.Queue(s.b, body)
 	s.free()
@@ -157,7 +157,7 @@ const maxScratch = 64 << 10
 
 var scratchPool = sync.Pool{New: func() any { return &scratchBuffer{b: make([]byte, 0, 256)} }}
 
-func newScratch() *scratchBuffer { return scratchPool.Get().(*scratchBuffer) }
+func getScratchBuffer() *scratchBuffer { return scratchPool.Get().(*scratchBuffer) }
 
 func (s *scratchBuffer) free() {
 	if cap(s.b) <= maxScratch {
@@ -176,9 +176,9 @@ type Preview struct {
 // previewFrames is the maximum number of frames whose calls are passed to MuxConfig.Preview at once.
 const previewFrames = 32
 
-// offerCallsForPrefetch passes the next calls in the read buffer b to the MuxConfig.Preview callback, which can prefetch
+// prefetchForBufferedCalls passes the next calls in the read buffer b to the MuxConfig.Preview callback, which can prefetch
 // their data. It skips the callback if it finds fewer than two calls.
-func (in *inboundHandler) offerCallsForPrefetch(b []byte) {
+func (in *inboundHandler) prefetchForBufferedCalls(b []byte) {
 	if in.m.cfg.Preview == nil {
 		return
 	}

@@ -56,10 +56,10 @@ func (c *sniffingConn) readFirstBytes(n int) bool {
 	return err == nil
 }
 
-// A notNodeError marks a TLS handshake error as caused by a client or a health check rather than by another node.
-type notNodeError struct{ error }
+// A nonNodeDialerError marks a TLS handshake error as caused by a client or a health check rather than by another node.
+type nonNodeDialerError struct{ error }
 
-func (e notNodeError) Unwrap() error { return e.error }
+func (e nonNodeDialerError) Unwrap() error { return e.error }
 
 // NoNode is a marker method. It tells a Config.Refused callback that the refused dialer was not a cluster node.
-func (notNodeError) NoNode() {}
+func (nonNodeDialerError) NoNode() {}

@@ -191,13 +191,13 @@ func (e *streamEndpoint) serveAccepted(c *streamConn, nc net.Conn) {
 	e.unregisterConn(c)
 }
 
-// runAcceptorHandshake runs the handshake of an inbound connection. A TLS error is wrapped in a notNodeError if the
+// runAcceptorHandshake runs the handshake of an inbound connection. A TLS error is wrapped in a nonNodeDialerError if the
 // dialer appears to be a client or a health check.
 func (c *streamConn) runAcceptorHandshake(nc net.Conn) (net.Conn, error) {
 	who := &sniffingConn{Conn: nc}
 	sc, err := c.runHandshake(who, "")
 	if errors.Is(err, ErrTLS) && !who.startsWithNodeHello() {
-		return nil, notNodeError{err}
+		return nil, nonNodeDialerError{err}
 	}
 	who.handshakeDone = true
 	who.prefix = nil

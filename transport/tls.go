@@ -87,9 +87,9 @@ func (s *tlsSettings) hardenConfig(c *tls.Config) *tls.Config {
 	return c
 }
 
-// inheritUnsetFields returns a copy of perConn, which GetConfigForClient has returned. Missing certificates, CAs
+// fillUnsetFromUserConfig returns a copy of perConn, which GetConfigForClient has returned. Missing certificates, CAs
 // and verification callbacks are taken from the user's configuration.
-func (s *tlsSettings) inheritUnsetFields(perConn *tls.Config) *tls.Config {
+func (s *tlsSettings) fillUnsetFromUserConfig(perConn *tls.Config) *tls.Config {
 	c := perConn.Clone()
 	c.GetConfigForClient = nil
 	if len(c.Certificates) == 0 && c.GetCertificate == nil {
@@ -170,7 +170,7 @@ func (hs *tlsHandshake) serverConfig(c *tls.Config) *tls.Config {
 			if fresh == nil || err != nil {
 				return nil, err
 			}
-			return hs.serverConfig(hs.s.inheritUnsetFields(fresh)), nil
+			return hs.serverConfig(hs.s.fillUnsetFromUserConfig(fresh)), nil
 		}
 	}
 	return h

@@ -147,16 +147,16 @@ func (w *frameWriter) isQueueFullLocked(size int, canRetry bool) bool {
 	limit := w.limits.queueBytes()
 	if canRetry {
 		limit -= limit / 4
-		if w.allClientsQueued != nil && waiting+size > perClientReservedBytes && w.exceedsAllClientsLimit(size) {
+		if w.allClientsQueued != nil && waiting+size > perClientReservedBytes && w.exceedsSharedMemoryLimit(size) {
 			return true
 		}
 	}
 	return waiting > 0 && waiting+size > limit
 }
 
-// exceedsAllClientsLimit reports whether a frame would exceed the memory limit that all client queues share. One
+// exceedsSharedMemoryLimit reports whether a frame would exceed the memory limit that all client queues share. One
 // frame is always allowed while the usage is zero, because on a small machine a single reply can exceed the limit.
-func (w *frameWriter) exceedsAllClientsLimit(size int) bool {
+func (w *frameWriter) exceedsSharedMemoryLimit(size int) bool {
 	queued := w.allClientsQueued.Load()
 	return queued > 0 && queued+int64(size) > buffers.Bound(allClientsQueueBytes)
 }

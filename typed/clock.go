@@ -19,11 +19,11 @@ const minSuspension = time.Second
 type clock struct {
 	// read returns the elapsed time according to the monotonic clock and to the wall clock.
 	read  func() (awake, wall time.Duration)
-	state atomic.Pointer[suspendHistory]
+	state atomic.Pointer[machineSleepHistory]
 }
 
-// suspendHistory is an immutable summary of the machine suspensions that a clock has detected.
-type suspendHistory struct {
+// machineSleepHistory is an immutable summary of the machine suspensions that a clock has detected.
+type machineSleepHistory struct {
 	// wallOffset is how far the wall clock is ahead of the monotonic clock.
 	wallOffset time.Duration
 	total      time.Duration
@@ -36,7 +36,7 @@ func newClock(began time.Time) *clock {
 		now := run.Now()
 		return now.Sub(began), time.Duration(now.UnixNano() - began.UnixNano())
 	}}
-	c.state.Store(&suspendHistory{})
+	c.state.Store(&machineSleepHistory{})
 	return c
 }
 
@@ -47,14 +47,14 @@ func (c *clock) now() time.Duration {
 
 // fromMonotonic converts a past reading of the monotonic clock to this clock's time. ok is false if the machine may
 // have been suspended since that reading.
-func (c *clock) fromMonotonic(monotonic time.Duration) (t time.Duration, ok bool) {
+func (c *clock) fromMonotonic(monotonic time.Duration) (timeIncludingSleep time.Duration, ok bool) {
 	_, s := c.readAndDetectSuspension()
 	return monotonic + s.total, s.lastWake == 0 || monotonic >= s.lastWake
 }
 
 // readAndDetectSuspension reads the monotonic clock, which stops while the machine sleeps. If the wall clock has
 // jumped ahead of it, the difference is recorded as time asleep.
-func (c *clock) readAndDetectSuspension() (monotonic time.Duration, s *suspendHistory) {
+func (c *clock) readAndDetectSuspension() (monotonic time.Duration, s *machineSleepHistory) {
 	for {
 		last := c.state.Load()
 		monotonic, wall := c.read()
@@ -62,7 +62,7 @@ func (c *clock) readAndDetectSuspension() (monotonic time.Duration, s *suspendHi
 		if jump.Abs() < minSuspension {
 			return monotonic, last
 		}
-		next := &suspendHistory{wallOffset: wall - monotonic, total: last.total, lastWake: last.lastWake}
+		next := &machineSleepHistory{wallOffset: wall - monotonic, total: last.total, lastWake: last.lastWake}
 		if jump > 0 {
 			next.total = last.total + jump
 			next.lastWake = monotonic

@@ -16,7 +16,7 @@ func TestAMirrorNoticesSleep(t *testing.T) {
 		m, lead := newMirror[int](), time.Duration(0)
 		m.clock.read = func() (awake, wall time.Duration) { return time.Since(m.began), time.Since(m.began) + lead }
 		shows := func() bool {
-			m.clockUpperBound.Store(int64(m.clock.now() + expiryLookahead)) // as pollClock does
+			m.clockUpperBound.Store(int64(m.clock.now() + expiryLookahead)) // as keepCachedTimeFresh does
 			_, ok := m.Get("brief")
 			return ok
 		}

@@ -72,7 +72,7 @@ type entry[T any] struct {
 	expires time.Duration // relative to the mirror's creation
 }
 
-func (m *Mirror[T]) isLive(e *entry[T]) bool {
+func (m *Mirror[T]) isUnexpired(e *entry[T]) bool {
 	return e.expires > time.Duration(m.clockUpperBound.Load()) || !m.hasExpired(e.expires)
 }
 
@@ -86,9 +86,9 @@ func (m *Mirror[T]) hasExpired(expires time.Duration) bool {
 	return m.clock.now() >= expires && (asOf == nil || *asOf-maxClockSkew < expires)
 }
 
-// pollClock periodically refreshes the cached time that reads use to check for expiry. When ctx ends, it disables
+// keepCachedTimeFresh periodically refreshes the cached time that reads use to check for expiry. When ctx ends, it disables
 // the cache, and reads fall back to the real clock.
-func (m *Mirror[T]) pollClock(ctx context.Context) {
+func (m *Mirror[T]) keepCachedTimeFresh(ctx context.Context) {
 	for {
 		m.clockUpperBound.Store(int64(m.clock.now() + expiryLookahead))
 		if run.Pause(ctx, clockPollInterval) != nil {
@@ -118,7 +118,7 @@ func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group 
 		return m, nil
 	case <-m.ended:
 	case <-ctx.Done():
-		stop(fmt.Errorf("waiting for group %q: %w", string(group), run.ContextErr(ctx)))
+		stop(fmt.Errorf("waiting for group %q: %w", string(group), run.TranslateContextErr(ctx)))
 	}
 	m.Close()
 	if m.mu.stale != nil {
@@ -140,7 +140,7 @@ func newMirror[T any]() *Mirror[T] {
 // the store and takes no lock. Right after the process has been paused for seconds, Get may briefly return a value
 // that expired during the pause.
 func (m *Mirror[T]) Get(name string) (value T, ok bool) {
-	if e := m.entries.Load().get(name); e != nil && m.isLive(e) {
+	if e := m.entries.Load().get(name); e != nil && m.isUnexpired(e) {
 		return e.value, true
 	}
 	return value, false
@@ -156,7 +156,7 @@ func (m *Mirror[T]) All() iter.Seq2[string, T] {
 				// The table has been replaced, and the old one no longer receives updates.
 				e = current.get(name)
 			}
-			if e != nil && m.isLive(e) && !yield(name, e.value) {
+			if e != nil && m.isUnexpired(e) && !yield(name, e.value) {
 				return
 			}
 		}
@@ -203,7 +203,7 @@ func (m *Mirror[T]) Close() error {
 func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T], group kvstore.Group) {
 	defer close(m.ended)
 	var keeper sync.WaitGroup
-	keeper.Go(func() { m.pollClock(ctx) })
+	keeper.Go(func() { m.keepCachedTimeFresh(ctx) })
 	defer keeper.Wait()
 	defer m.stop(nil)
 	for {
@@ -223,7 +223,7 @@ func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T], group kvst
 func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
 	// A new watch does not report keys that were deleted before it began. To find those, track which of the
 	// mirror's names are missing from the watch's initial snapshot.
-	unconfirmed := m.knownNames()
+	unconfirmed := m.knownKeyNames()
 	for e, err := range events {
 		switch {
 		case e.Kind == kvstore.Stored:
@@ -327,8 +327,8 @@ func (m *Mirror[T]) setStale(cause error) {
 	m.mu.stale = cause
 }
 
-// knownNames returns all names in the mirror, including those whose value cannot be decoded or has a conflict.
-func (m *Mirror[T]) knownNames() map[string]bool {
+// knownKeyNames returns all names in the mirror, including those whose value cannot be decoded or has a conflict.
+func (m *Mirror[T]) knownKeyNames() map[string]bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	names := map[string]bool{}

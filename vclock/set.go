@@ -21,7 +21,9 @@ type Sibling struct {
 //
 // A replica negates the deadline when it discards the bytes of an expired value. The value then looks expired even
 // to a node with a slow clock. In a merge, a copy that still has the bytes wins.
-func Expiry(deadline int64) (unixMillis int64) { return max(deadline, -deadline) }
+func Expiry(possiblyNegatedDeadline int64) (unixMillis int64) {
+	return max(possiblyNegatedDeadline, -possiblyNegatedDeadline)
+}
 
 // A Set is a replica's state for one key: the live siblings, and a history that contains them and every write they
 // replaced. The zero Set represents a key that was never written; merging it changes nothing.

@@ -64,18 +64,18 @@ func (s Set) Replace(seen Version, w Sibling) (Set, Version) {
 	past = past.Add(w.Dot)
 	// If the version vector of s has been pruned (see History.Retire), prune the client's version likewise to keep
 	// it short.
-	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.areOlderSiblingsUnseen(short) {
+	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.hasNoOlderSiblingIn(short) {
 		return s, Version{Past: short}
 	}
-	if !s.areOlderSiblingsUnseen(past) {
+	if !s.hasNoOlderSiblingIn(past) {
 		return s, Version{seen.Past, w.Dot}
 	}
 	return s, Version{Past: past}
 }
 
-// areOlderSiblingsUnseen reports whether past contains no sibling of s other than the newest. If so, a write based
+// hasNoOlderSiblingIn reports whether past contains no sibling of s other than the newest. If so, a write based
 // on past does not supersede the older siblings.
-func (s Set) areOlderSiblingsUnseen(past History) bool {
+func (s Set) hasNoOlderSiblingIn(past History) bool {
 	for _, other := range s.Siblings[1:] {
 		if past.Contains(other.Dot) {
 			return false

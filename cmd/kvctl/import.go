@@ -431,7 +431,7 @@ func (im *importer) putPermittedRecords(ctx context.Context, batch []records.Rec
 // stored values may be far larger than the imported values.
 const duplicateCheckBatchSize = 64
 
-// An plannedWrite holds the write options and the result for one record.
+// A plannedWrite holds the write options and the result for one record.
 type plannedWrite struct {
 	// replaces names the stored siblings that the write supersedes, or is nil. It is set only if the cluster keeps
 	// siblings.

@@ -20,7 +20,7 @@ import (
 const errCrossSlot replyError = "CROSSSLOT Keys in request don't hash to the same slot: " +
 	"kvstore runs a script or transaction on one key only; for several, use a plain pipeline (redis-py: transaction=False)"
 
-// A undeclaredKeyError aborts a script or transaction that started without a key but then used one. The command is
+// An undeclaredKeyError aborts a script or transaction that started without a key but then used one. The command is
 // restarted with that key.
 type undeclaredKeyError string
 

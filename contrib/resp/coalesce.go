@@ -20,7 +20,7 @@ type sendCoalescer struct {
 	yielder  bridge.Courtesy
 }
 
-// A outgoingMessageDelayer is a node that delays its outgoing messages between Hold and Release.
+// An outgoingMessageDelayer is a node that delays its outgoing messages between Hold and Release.
 type outgoingMessageDelayer interface {
 	Hold()
 	Release()

@@ -33,25 +33,29 @@ var nodeActions = []nodeAction{
 	},
 	{
 		name: "freeze", allowedStates: []string{stateServing}, checkAllowed: checkCanFreeze,
-		do:           func(_ *interactiveDemo, _ context.Context, n *node) error { return n.setState(stateFrozen).freeze() },
+		do: func(_ *interactiveDemo, _ context.Context, n *node) error {
+			return n.setStateAndGetProcess(stateFrozen).freeze()
+		},
 		announcement: "got SIGSTOP. Its connections stay open, and it answers nothing.",
 	},
 	{
 		name: "thaw", allowedStates: []string{stateFrozen}, restores: true,
-		do:           func(_ *interactiveDemo, _ context.Context, n *node) error { return n.setState(stateServing).thaw() },
+		do: func(_ *interactiveDemo, _ context.Context, n *node) error {
+			return n.setStateAndGetProcess(stateServing).thaw()
+		},
 		announcement: "resumes where it stopped.",
 	},
 	{
 		name: "cut", allowedStates: []string{stateServing},
 		do: func(_ *interactiveDemo, ctx context.Context, n *node) error {
-			return postJSON(ctx, n.setState(stateCutOff).API+"/cable", true)
+			return postJSON(ctx, n.setStateAndGetProcess(stateCutOff).API+"/cable", true)
 		},
 		announcement: "is cut off. It runs, but all that it sends or is sent vanishes.",
 	},
 	{
 		name: "reconnect", allowedStates: []string{stateCutOff}, restores: true,
 		do: func(_ *interactiveDemo, ctx context.Context, n *node) error {
-			return postJSON(ctx, n.setState(stateServing).API+"/cable", false)
+			return postJSON(ctx, n.setStateAndGetProcess(stateServing).API+"/cable", false)
 		},
 		announcement: "has its network back.",
 	},

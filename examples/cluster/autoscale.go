@@ -23,7 +23,7 @@ func (t *demoRun) scriptForAutoscaleDemo() []scriptStep {
 	few := t.settings.nodes
 	many := t.settings.nodes + extraNodes
 	return []scriptStep{
-		{"start", t.start},
+		{"start", t.startCluster},
 		{"store", t.storeKeys},
 		{"rise", func(ctx context.Context) (string, error) { return t.runLoadUntilScaled(ctx, many*busyRate, many) }},
 		{"fall", func(ctx context.Context) (string, error) { return t.runLoadUntilScaled(ctx, few*quietRate, few) }},

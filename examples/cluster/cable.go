@@ -23,7 +23,7 @@ func (c *simulatedNetworkCable) transport() transport.Stream {
 			if err != nil {
 				return nil, err
 			}
-			return cableListener{l, c}, nil
+			return unpluggableListener{l, c}, nil
 		},
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			if c.pulled.Load() {
@@ -39,25 +39,25 @@ func (c *simulatedNetworkCable) wrapConn(conn net.Conn, err error) (net.Conn, er
 	if err != nil {
 		return nil, err
 	}
-	return &cableConn{Conn: conn, cable: c}, nil
+	return &unpluggableConn{Conn: conn, cable: c}, nil
 }
 
-type cableListener struct {
+type unpluggableListener struct {
 	net.Listener
 	cable *simulatedNetworkCable
 }
 
-func (l cableListener) Accept() (net.Conn, error) { return l.cable.wrapConn(l.Listener.Accept()) }
+func (l unpluggableListener) Accept() (net.Conn, error) { return l.cable.wrapConn(l.Listener.Accept()) }
 
-// A cableConn is a connection through a simulatedNetworkCable. If it has dropped bytes, it fails once the cable is plugged
+// An unpluggableConn is a connection through a simulatedNetworkCable. If it has dropped bytes, it fails once the cable is plugged
 // in again, so that nobody reads a stream with a gap.
-type cableConn struct {
+type unpluggableConn struct {
 	net.Conn
 	cable        *simulatedNetworkCable
 	droppedBytes atomic.Bool
 }
 
-func (c *cableConn) Read(b []byte) (int, error) {
+func (c *unpluggableConn) Read(b []byte) (int, error) {
 	for {
 		n, err := c.Conn.Read(b)
 		switch {
@@ -74,7 +74,7 @@ func (c *cableConn) Read(b []byte) (int, error) {
 	}
 }
 
-func (c *cableConn) Write(b []byte) (int, error) {
+func (c *unpluggableConn) Write(b []byte) (int, error) {
 	switch {
 	case c.cable.pulled.Load():
 		c.droppedBytes.Store(true)

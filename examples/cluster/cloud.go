@@ -28,8 +28,8 @@ func startFakeCloud(t *demoRun) (c *fakeCloud, err error) {
 	c = &fakeCloud{tour: t}
 	c.mu.seen = map[string]bool{}
 	mux := http.NewServeMux()
-	mux.Handle("POST /start", c.orderHandler(c.startLocked))
-	mux.Handle("POST /stop", c.orderHandler(c.stopLocked))
+	mux.Handle("POST /start", c.scalingRequestHandler(c.startLocked))
+	mux.Handle("POST /stop", c.scalingRequestHandler(c.stopLocked))
 	c.server, err = serveLocally(0, mux)
 	if err != nil {
 		return nil, err
@@ -45,7 +45,7 @@ func (c *fakeCloud) close() {
 	c.mu.closed = true
 }
 
-func (c *fakeCloud) orderHandler(do func(context.Context, autoscale.Order) error) http.Handler {
+func (c *fakeCloud) scalingRequestHandler(do func(context.Context, autoscale.Order) error) http.Handler {
 	return jsonHandler(func(ctx context.Context, o autoscale.Order) error {
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -43,7 +43,7 @@ func startNodes(ctx context.Context, dir string, n int, common nodeConfig) ([]*n
 }
 
 func tryStartNodes(ctx context.Context, dir string, n int, common nodeConfig) ([]*node, error) {
-	addrs, err := freeAddrs(n)
+	addrs, err := findUnusedAddrs(n)
 	if err != nil {
 		return nil, err
 	}
@@ -80,8 +80,8 @@ func forEachNodeInParallel(nodes []*node, do func(*node) error) error {
 	return errors.Join(errs...)
 }
 
-// freeAddrs finds n different loopback addresses that nobody listens on.
-func freeAddrs(n int) ([]string, error) {
+// findUnusedAddrs finds n different loopback addresses that nobody listens on.
+func findUnusedAddrs(n int) ([]string, error) {
 	var addrs []string
 	for range maxPortTries {
 		if len(addrs) == n {

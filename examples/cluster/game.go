@@ -66,8 +66,8 @@ func (g *interactiveDemo) run(ctx context.Context) (string, error) {
 	return fmt.Sprintf("ended with %d nodes", len(g.progress.nodes())), nil
 }
 
-// verify restores everything that the user left broken, and then checks every key.
-func (g *interactiveDemo) verify(ctx context.Context) (string, error) {
+// healClusterAndVerifyKeys restores everything that the user left broken, and then checks every key.
+func (g *interactiveDemo) healClusterAndVerifyKeys(ctx context.Context) (string, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalCheckTimeout)
 	defer cancel()
 	if err := g.restoreLink(); err != nil {
@@ -104,9 +104,9 @@ func (g *interactiveDemo) runExclusive(do func(context.Context) error) error {
 	return do(ctx)
 }
 
-// runUnlessKilled calls do under the lock that serializes user actions. It does nothing if the process p has been
+// runUnlessProcessKilled calls do under the lock that serializes user actions. It does nothing if the process p has been
 // killed.
-func (g *interactiveDemo) runUnlessKilled(p *process, do func()) {
+func (g *interactiveDemo) runUnlessProcessKilled(p *process, do func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !p.killed.Load() {
@@ -162,7 +162,7 @@ func (g *interactiveDemo) monitorNode(n *node) {
 		for sleep(ctx, paintInterval) == nil {
 			r, err := n.fetchStatus(ctx)
 			if err == nil && r.hasAllData() {
-				g.runUnlessKilled(p, func() {
+				g.runUnlessProcessKilled(p, func() {
 					n.filling.Store(false)
 					g.announce("%s serves, and has all its data.", n.config.ID)
 				})
@@ -177,7 +177,7 @@ func (g *interactiveDemo) handleProcessExit(n *node, p *process) {
 	if p.killed.Load() || p.stopped.Load() {
 		return
 	}
-	g.runUnlessKilled(p, func() {
+	g.runUnlessProcessKilled(p, func() {
 		n.kill()
 		g.announce("%s has ended: %v.", n.config.ID, p.err)
 	})
@@ -195,7 +195,7 @@ func (g *interactiveDemo) addNode(ctx context.Context) error {
 	}
 	c := nodes[0].config
 	for {
-		addrs, err := freeAddrs(1)
+		addrs, err := findUnusedAddrs(1)
 		if err != nil {
 			return err
 		}
@@ -219,7 +219,7 @@ func (g *interactiveDemo) addNode(ctx context.Context) error {
 // removeNode decommissions n in the background and then stops it. If other members are down, n waits for them
 // before it can finish handing over its data.
 func (g *interactiveDemo) removeNode(_ context.Context, n *node) error {
-	n.setState(stateLeaving)
+	n.setStateAndGetProcess(stateLeaving)
 	g.monitors.Go(func() {
 		for !g.tryRemoveMember(n) {
 			if sleep(g.ctx, time.Second) != nil {

@@ -21,7 +21,7 @@ const (
 
 func (t *demoRun) scriptForGrowDemo() []scriptStep {
 	return []scriptStep{
-		{"start", t.start},
+		{"start", t.startCluster},
 		{"store", t.storeKeys},
 		{"grow", t.addNodes},
 		{"lose a disk", t.loseDisk},
@@ -86,7 +86,7 @@ func (t *demoRun) removeNodes(ctx context.Context) (string, error) {
 	removed := t.nodes[:extraNodes]
 	for _, n := range removed {
 		c.Remove = append(c.Remove, n.config.ID)
-		n.setState(stateLeaving)
+		n.setStateAndGetProcess(stateLeaving)
 	}
 	progress, err := t.changeMembers(ctx, t.nodes[extraNodes], c, nil)
 	if err != nil {

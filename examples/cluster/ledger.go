@@ -38,7 +38,7 @@ type trackedKey struct {
 // nextVersion returns the key's next value. The first version is the file's content, and later versions prepend a
 // line with the version number.
 func (e *trackedKey) nextVersion() ([]byte, error) {
-	content, err := e.content()
+	content, err := e.loadPayload()
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +50,7 @@ func (e *trackedKey) nextVersion() ([]byte, error) {
 	return append(fmt.Appendf(make([]byte, 0, tagBytes+len(content)), "version %d\n", e.puts), content...), nil
 }
 
-func (e *trackedKey) content() ([]byte, error) {
+func (e *trackedKey) loadPayload() ([]byte, error) {
 	if e.path == "" {
 		return []byte("the value of " + e.key), nil
 	}

@@ -69,7 +69,7 @@ type settings struct {
 func (s settings) changesMembers() bool { return s.grow || s.autoscale || s.play }
 
 func main() {
-	if c, ok := childConfig(); ok {
+	if c, ok := nodeConfigFromEnv(); ok {
 		if err := serveNode(c, os.Stdin, os.Stdout); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(exitFailed)

@@ -24,7 +24,7 @@ import (
 const asProgram = "KVSTORE_CLUSTER_TEST"
 
 func TestMain(m *testing.M) {
-	if _, child := childConfig(); child || os.Getenv(asProgram) != "" {
+	if _, child := nodeConfigFromEnv(); child || os.Getenv(asProgram) != "" {
 		main()
 		return
 	}

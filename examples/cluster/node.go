@@ -110,8 +110,8 @@ func (n *node) setStateAndProcessLocked(state string, p *process) {
 	n.mu.process = p
 }
 
-// setState sets the node's state and returns its current process.
-func (n *node) setState(state string) *process {
+// setStateAndGetProcess sets the node's state and returns its current process.
+func (n *node) setStateAndGetProcess(state string) *process {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.setStateAndProcessLocked(state, n.mu.process)
@@ -169,11 +169,11 @@ func (n *node) dial(ctx context.Context) (*client.Client, error) {
 }
 
 // kill ends the node's process with SIGKILL.
-func (n *node) kill() { n.setState(stateKilled).kill() }
+func (n *node) kill() { n.setStateAndGetProcess(stateKilled).kill() }
 
 // killAndWipe kills the node and deletes its directory.
 func (n *node) killAndWipe() error {
-	n.setState(stateEmptied).kill()
+	n.setStateAndGetProcess(stateEmptied).kill()
 	return os.RemoveAll(n.config.Dir)
 }
 
@@ -182,7 +182,7 @@ func (n *node) stop() error {
 	if _, p := n.state(); p == nil || p.killed.Load() {
 		return nil
 	}
-	return n.withLogTail(n.setState(stateDown).stop())
+	return n.withLogTail(n.setStateAndGetProcess(stateDown).stop())
 }
 
 // withLogTail adds the end of the node's log to err, because the log file may be deleted before anyone reads it.

@@ -30,7 +30,7 @@ func TestStartInterrupted(t *testing.T) {
 }
 
 func TestFreeAddrs(t *testing.T) {
-	addrs, err := freeAddrs(maxNodes)
+	addrs, err := findUnusedAddrs(maxNodes)
 	require.NoError(t, err)
 	seen := map[string]bool{}
 	for _, a := range addrs {

@@ -88,7 +88,7 @@ func (f *frontProxy) close() {
 // RoundTrip forwards r to a serving node. If that node fails, a read-only request is retried on the next node.
 func (f *frontProxy) RoundTrip(r *http.Request) (*http.Response, error) {
 	reads := (r.Method == http.MethodGet || r.Method == http.MethodHead) && r.Body == nil
-	f.awaitStart(r.Context())
+	f.waitWhileNodesStart(r.Context())
 	nodes := f.nodes()
 	first := max(slices.Index(nodes, f.last.Load()), 0)
 	for _, n := range slices.Concat(nodes[first:], nodes[:first]) {
@@ -108,8 +108,8 @@ func (f *frontProxy) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, errNoNode
 }
 
-// awaitStart blocks a request that arrives while the nodes are still starting.
-func (f *frontProxy) awaitStart(ctx context.Context) {
+// waitWhileNodesStart blocks a request that arrives while the nodes are still starting.
+func (f *frontProxy) waitWhileNodesStart(ctx context.Context) {
 	serves := func(n *node) bool { p, _ := n.servingProcess(); return p != nil }
 	starts := func(n *node) bool { state, _ := n.state(); return state == stateJoining }
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)

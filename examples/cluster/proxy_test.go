@@ -55,7 +55,7 @@ func send(t *testing.T, method, to, body string, headers ...string) (status int,
 func TestFrontOutlivesNodes(t *testing.T) {
 	var freezes *node
 	freezes = service(t, func(_ http.ResponseWriter, r *http.Request) {
-		freezes.setState(stateFrozen)
+		freezes.setStateAndGetProcess(stateFrozen)
 		_ = sleep(r.Context(), time.Minute)
 	})
 	dies := service(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -70,8 +70,8 @@ func TestFrontOutlivesNodes(t *testing.T) {
 		require.Equal(t, path, answer)
 	}
 
-	good.setState(stateKilled)
-	dies.setState(stateKilled)
+	good.setStateAndGetProcess(stateKilled)
+	dies.setStateAndGetProcess(stateKilled)
 	_, answer := send(t, "GET", addr+"/console/main.js", "")
 	require.Equal(t, "/console/main.js", answer, "its files can be loaded without a node")
 	status, answer := send(t, "GET", addr+"/console/api/state", "")

@@ -57,8 +57,8 @@ type startupMessage struct {
 // configVariable is the environment variable that holds a nodeConfig. If it is set, the process runs as a child.
 const configVariable = "KVSTORE_CLUSTER_NODE"
 
-// childConfig reads the configuration of a child; ok is false in the parent.
-func childConfig() (c nodeConfig, ok bool) {
+// nodeConfigFromEnv reads the configuration of a child; ok is false in the parent.
+func nodeConfigFromEnv() (c nodeConfig, ok bool) {
 	text, ok := os.LookupEnv(configVariable)
 	if !ok {
 		return c, false

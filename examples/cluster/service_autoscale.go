@@ -20,19 +20,19 @@ func runAutoscaler(db *kvstore.DB, c nodeConfig) {
 		Interval: 500 * time.Millisecond, GrowAfter: time.Second, ShrinkAfter: 2 * time.Second, CoolDown: 2 * time.Second,
 		Timeout: readyTimeout, Logger: slog.Default(),
 	}
-	if err := autoscale.Run(context.Background(), db, policy, provisioner(c.Cloud)); err != nil {
+	if err := autoscale.Run(context.Background(), db, policy, fakeCloudProvisioner(c.Cloud)); err != nil {
 		slog.Error("no autoscaling", "error", err)
 	}
 }
 
-// A provisioner starts and stops nodes through the simulated cloud provider in the parent process. The string is
+// A fakeCloudProvisioner starts and stops nodes through the simulated cloud provider in the parent process. The string is
 // that provider's address.
-type provisioner string
+type fakeCloudProvisioner string
 
-func (p provisioner) Start(ctx context.Context, o autoscale.Order) error {
+func (p fakeCloudProvisioner) Start(ctx context.Context, o autoscale.Order) error {
 	return postJSON(ctx, string(p)+"/start", o)
 }
 
-func (p provisioner) Stop(ctx context.Context, o autoscale.Order) error {
+func (p fakeCloudProvisioner) Stop(ctx context.Context, o autoscale.Order) error {
 	return postJSON(ctx, string(p)+"/stop", o)
 }

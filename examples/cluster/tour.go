@@ -107,10 +107,10 @@ func (t *demoRun) script() []scriptStep {
 	case t.autoscale:
 		return t.scriptForAutoscaleDemo()
 	case t.play:
-		return []scriptStep{{"start", t.start}, {"store", t.storeKeys}, {"play", t.game.run}, {"verify", t.game.verify}}
+		return []scriptStep{{"start", t.startCluster}, {"store", t.storeKeys}, {"play", t.game.run}, {"verify", t.game.healClusterAndVerifyKeys}}
 	}
 	script := []scriptStep{
-		{"start", t.start},
+		{"start", t.startCluster},
 		{"store", t.storeFiles},
 		{"read one", func(ctx context.Context) (string, error) { return t.readStoredFiles(ctx, kvstore.One) }},
 		{"read quorum", func(ctx context.Context) (string, error) { return t.readStoredFiles(ctx, kvstore.Quorum) }},
@@ -171,8 +171,8 @@ func (t *demoRun) close() error {
 	return err
 }
 
-// start brings the cluster up.
-func (t *demoRun) start(ctx context.Context) (_ string, err error) {
+// startCluster brings the cluster up.
+func (t *demoRun) startCluster(ctx context.Context) (_ string, err error) {
 	common := nodeConfig{MaxValueBytes: t.maxFile + tagBytes, Play: t.play}
 	if t.changesMembers() {
 		common.MaxValueBytes = smallValueBytes
@@ -246,19 +246,19 @@ func (t *demoRun) storeFiles(ctx context.Context) (string, error) {
 		budgetCtx, cancel = context.WithTimeout(ctx, initialStoreTime)
 		defer cancel()
 	}
-	result := t.storeFilesUntilDone(ctx, budgetCtx)
+	result := t.storeFilesWithinTimeBudget(ctx, budgetCtx)
 	return fmt.Sprintf("%s (%d callers; from %s, %d files over %s skipped)",
 		result, t.callers, t.source, t.files.skipped, formatSize(int64(t.maxFile))), ctx.Err()
 }
 
 // storeRemainingFiles writes the files that were left when the demo's first, time-limited round of writes ended.
 func (t *demoRun) storeRemainingFiles(ctx context.Context) (string, error) {
-	result := t.storeFilesUntilDone(ctx, ctx)
+	result := t.storeFilesWithinTimeBudget(ctx, ctx)
 	return result, ctx.Err()
 }
 
-// storeFilesUntilDone writes the files that are not stored yet. It starts no new write once budgetCtx is done.
-func (t *demoRun) storeFilesUntilDone(ctx, budgetCtx context.Context) string {
+// storeFilesWithinTimeBudget writes the files that are not stored yet. It starts no new write once budgetCtx is done.
+func (t *demoRun) storeFilesWithinTimeBudget(ctx, budgetCtx context.Context) string {
 	began := time.Now()
 	rest := t.files.entries[len(t.stored):]
 	n := t.forEachEntry(budgetCtx, rest, func(e *trackedKey) { t.put(ctx, e) })

@@ -24,10 +24,10 @@ func Run(ctx context.Context, kv kvstore.KV, lead func(ctx context.Context, toke
 	return RunAt(ctx, kv, "", lead)
 }
 
-// RunAt is like Run, but also publishes addr. Find returns that address while this instance is the leader.
-func RunAt(ctx context.Context, kv kvstore.KV, addr string, lead func(ctx context.Context, token uint64) error) error {
+// RunAt is like Run, but also publishes addrToPublish. Find returns that address while this instance is the leader.
+func RunAt(ctx context.Context, kv kvstore.KV, addrToPublish string, lead func(ctx context.Context, token uint64) error) error {
 	for {
-		l, err := lock.AcquireWithNote(ctx, kv, lockName, TTL, []byte(addr))
+		l, err := lock.AcquireWithNote(ctx, kv, lockName, TTL, []byte(addrToPublish))
 		if err != nil {
 			return err
 		}

@@ -24,7 +24,7 @@ func checkCausalDurability(ops []Op, final Op) (violation string) {
 			continue
 		}
 		switch {
-		case !final.returnedVersion().Contains(x.Version) && !final.touchExplainsMissingSiblings(ops):
+		case !final.returnedVersion().Contains(x.Version) && !final.mayLackSiblingsDueToTouch(ops):
 			return fmt.Sprintf("lost without a trace: %v", x)
 		case slices.ContainsFunc(shown, func(b []byte) bool { return bytes.Equal(b, x.Value) }):
 		case x.MayBeExpired(final.End):
@@ -64,10 +64,10 @@ func (y *Op) mayOverwrite(x *Op) bool {
 	return y.Outcome == Unknown || y.End >= x.Start
 }
 
-// touchExplainsMissingSiblings reports whether a Touch (a TTL renewal) may explain why the Get o lacks some
+// mayLackSiblingsDueToTouch reports whether a Touch (a TTL renewal) may explain why the Get o lacks some
 // concurrent writes. A Touch can keep one sibling and discard the others, which the checkers must not report as
 // data loss.
-func (o *Op) touchExplainsMissingSiblings(ops []Op) bool {
+func (o *Op) mayLackSiblingsDueToTouch(ops []Op) bool {
 	return len(o.Seen.Past.V) == 0 && slices.ContainsFunc(ops, func(p Op) bool {
 		return p.renewedExpiry != nil && p.Replaces != nil && p.Outcome != NotApplied && (p.Version == o.Version || p.Outcome == Unknown)
 	})

@@ -72,7 +72,7 @@ func ConvergenceViolations(nodes []NodeContents, owners func(key string) []strin
 			}
 			if first == nil {
 				first = n
-			} else if a := first.Held[key]; a.comparableBytes() != h.comparableBytes() {
+			} else if a := first.Held[key]; a.bytesUnlessTombstone() != h.bytesUnlessTombstone() {
 				broken(key, "node %s has %q, and node %s %q", first.Node, a.Bytes, n.Node, h.Bytes)
 			}
 		}
@@ -80,9 +80,9 @@ func ConvergenceViolations(nodes []NodeContents, owners func(key string) []strin
 	return violations
 }
 
-// comparableBytes returns the contents that must be equal at all owners. A tombstone compares equal to a missing
+// bytesUnlessTombstone returns the contents that must be equal at all owners. A tombstone compares equal to a missing
 // record.
-func (h StoredRecord) comparableBytes() string {
+func (h StoredRecord) bytesUnlessTombstone() string {
 	if h.Tombstone {
 		return ""
 	}

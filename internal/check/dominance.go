@@ -122,7 +122,7 @@ func findVersionRegressions(rule string, allOps, ops []Op, isChecked func(*Op) b
 		broken := false
 		switch {
 		case o.Kind == Get:
-			broken = !required.areIncludedIn(seen) && !tombstoneGCExplainsNotFound(allOps, o) && !o.touchExplainsMissingSiblings(allOps)
+			broken = !required.areIncludedIn(seen) && !tombstoneGCExplainsNotFound(allOps, o) && !o.mayLackSiblingsDueToTouch(allOps)
 		case o.Replaces != nil && o.Kind == Delete:
 			seen = *o.Replaces
 		case o.Kind == Delete:
@@ -131,7 +131,7 @@ func findVersionRegressions(rule string, allOps, ops []Op, isChecked func(*Op) b
 			broken = o.Version.Compare(required.maxDot()) <= 0 && required.maxDot() != vclock.Dot{}
 		}
 		if broken {
-			violations = append(violations, Violation{rule, *o, "began after this ended: " + describeContradictedOp(ops, ended, o)})
+			violations = append(violations, Violation{rule, *o, "began after this ended: " + describeEarlierConflictingOp(ops, ended, o)})
 		}
 		now = now.withVersion(seen)
 		ended = append(ended, e.i)
@@ -139,9 +139,9 @@ func findVersionRegressions(rule string, allOps, ops []Op, isChecked func(*Op) b
 	return violations
 }
 
-// describeContradictedOp describes, for an error message, the most recent earlier call whose result conflicts with
+// describeEarlierConflictingOp describes, for an error message, the most recent earlier call whose result conflicts with
 // o's.
-func describeContradictedOp(ops []Op, endedIndexes []int, o *Op) string {
+func describeEarlierConflictingOp(ops []Op, endedIndexes []int, o *Op) string {
 	for _, i := range slices.Backward(endedIndexes) {
 		p := &ops[i]
 		one := observedVersions{}.withVersion(p.returnedVersion())

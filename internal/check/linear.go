@@ -130,7 +130,7 @@ func newLinearizationSearch(ops []Op) *linearizationSearch {
 
 // canLinearizeRest reports whether the remaining calls can be ordered after lastWrite, which is nil before the first write.
 func (s *linearizationSearch) canLinearizeRest(lastWrite *Op) bool {
-	taken := s.applyMatchingReads(lastWrite)
+	taken := s.linearizeReadsAfter(lastWrite)
 	if s.remaining == 0 {
 		return true
 	}
@@ -161,12 +161,12 @@ func (s *linearizationSearch) canLinearizeRest(lastWrite *Op) bool {
 	return false
 }
 
-// applyMatchingReads applies every read that can directly follow lastWrite, and returns their indexes.
-func (s *linearizationSearch) applyMatchingReads(lastWrite *Op) (taken []int) {
+// linearizeReadsAfter applies every read that can directly follow lastWrite, and returns their indexes.
+func (s *linearizationSearch) linearizeReadsAfter(lastWrite *Op) (taken []int) {
 	for {
 		before := len(taken)
 		for _, i := range s.opsThatMayComeNext() {
-			if o := &s.ops[i]; o.Kind == Get && o.matchesWrite(lastWrite) {
+			if o := &s.ops[i]; o.Kind == Get && o.isValidReadAfter(lastWrite) {
 				s.apply(i)
 				taken = append(taken, i)
 			}
@@ -177,8 +177,8 @@ func (s *linearizationSearch) applyMatchingReads(lastWrite *Op) (taken []int) {
 	}
 }
 
-// matchesWrite reports whether the result of the Get o is consistent with lastWrite being the most recent write.
-func (o *Op) matchesWrite(lastWrite *Op) bool {
+// isValidReadAfter reports whether the result of the Get o is consistent with lastWrite being the most recent write.
+func (o *Op) isValidReadAfter(lastWrite *Op) bool {
 	if lastWrite == nil || lastWrite.Kind == Delete {
 		return !o.Found
 	}

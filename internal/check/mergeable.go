@@ -87,11 +87,11 @@ func CRDTViolations(changes []CRDTChange, final map[string]crdt.State, deleted f
 
 // checkCounter returns why the changes cannot have produced the counter's value, or "" if they can.
 func checkCounter(changes []CRDTChange, s crdt.State) (violation string) {
-	type request struct {
+	type counterIncrement struct {
 		delta   int64
 		applied bool
 	}
-	requests := map[string]request{}
+	requests := map[string]counterIncrement{}
 	var minCount, maxCount int64
 	count := func(delta int64, applied bool) {
 		if applied || delta < 0 {
@@ -107,7 +107,7 @@ func checkCounter(changes []CRDTChange, s crdt.State) (violation string) {
 		case id == "":
 			count(c.Mutation.Delta, c.Outcome == Applied)
 		default:
-			requests[id] = request{c.Mutation.Delta, requests[id].applied || c.Outcome == Applied}
+			requests[id] = counterIncrement{c.Mutation.Delta, requests[id].applied || c.Outcome == Applied}
 		}
 	}
 	for _, r := range requests {

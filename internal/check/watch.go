@@ -44,10 +44,10 @@ type WatchEvent struct {
 // The history must contain all writes of the watched keys, and those must be last-writer-wins or conditional. The
 // cost is proportional to the number of events times the number of operations.
 func WatchViolations(history []Op, events []WatchEvent) (found []Violation) {
-	byKey := map[string]*watchedKey{}
+	byKey := map[string]*watchedKeyState{}
 	for _, o := range history {
 		if byKey[o.Key] == nil {
-			byKey[o.Key] = &watchedKey{}
+			byKey[o.Key] = &watchedKeyState{}
 		}
 		if o.Outcome != NotApplied {
 			byKey[o.Key].ops = append(byKey[o.Key].ops, &o)
@@ -85,8 +85,8 @@ func WatchViolations(history []Op, events []WatchEvent) (found []Violation) {
 	return found
 }
 
-// A watchedKey holds the calls that may have affected a key, and the key's state as last reported by the watch.
-type watchedKey struct {
+// A watchedKeyState holds the calls that may have affected a key, and the key's state as last reported by the watch.
+type watchedKeyState struct {
 	ops []*Op
 	// put is the call that wrote the value that the watch last reported, or nil.
 	put     *Op
@@ -98,7 +98,7 @@ type watchedKey struct {
 
 // checkValueEvent records that the watch reported a value for the key. It returns how that contradicts the history,
 // or "" if it does not.
-func (k *watchedKey) checkValueEvent(s *WatchEvent, began time.Duration) (violation string) {
+func (k *watchedKeyState) checkValueEvent(s *WatchEvent, began time.Duration) (violation string) {
 	i := slices.IndexFunc(k.ops, func(o *Op) bool { return o.Kind == Put && o.Start <= s.At && bytes.Equal(o.Value, s.Value) })
 	if i < 0 {
 		return fmt.Sprintf("tells %q, which no write has stored", s.Value)
@@ -126,7 +126,7 @@ func (k *watchedKey) checkValueEvent(s *WatchEvent, began time.Duration) (violat
 
 // checkRemovalEvent records that the watch reported the key as removed. It returns how that contradicts the
 // history, or "" if it does not.
-func (k *watchedKey) checkRemovalEvent(at time.Duration) (violation string) {
+func (k *watchedKeyState) checkRemovalEvent(at time.Duration) (violation string) {
 	if !k.live {
 		return "tells the end of a value that it has not told"
 	}
@@ -140,7 +140,7 @@ func (k *watchedKey) checkRemovalEvent(at time.Duration) (violation string) {
 
 // checkFreshness checks that the key's state, as the watch last reported it, reflects all calls that ended before
 // asOf. eventTime is the time of the event being checked. It returns a description of the violation, or "".
-func (k *watchedKey) checkFreshness(asOf, eventTime time.Duration) (violation string) {
+func (k *watchedKeyState) checkFreshness(asOf, eventTime time.Duration) (violation string) {
 	// newest is the Put that started last.
 	var newest *Op
 	for _, o := range k.ops {
@@ -166,7 +166,7 @@ func (k *watchedKey) checkFreshness(asOf, eventTime time.Duration) (violation st
 }
 
 // mayHaveBeenAbsent reports whether the key may have had no value at some time between put and eventTime.
-func (k *watchedKey) mayHaveBeenAbsent(put *Op, eventTime time.Duration) bool {
+func (k *watchedKeyState) mayHaveBeenAbsent(put *Op, eventTime time.Duration) bool {
 	return slices.ContainsFunc(k.ops, func(o *Op) bool {
 		if o.Kind == Get || o.Start > eventTime || definitelyPrecedes(o, put) {
 			return false

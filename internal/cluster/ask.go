@@ -44,9 +44,10 @@ func (c *Cluster) Send(to *Node, op replica.Op, head, body []byte, deadline time
 	return c.SendWithReplyBuffer(nil, to, to.Peer, op, head, body, deadline, done)
 }
 
-// SendBulk is like Send but uses the connection for large messages, so that other requests do not queue behind msg.
-func (c *Cluster) SendBulk(to *Node, op replica.Op, msg []byte, deadline time.Time, done func(Answer)) error {
-	return c.SendWithReplyBuffer(nil, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
+// SendBulk is like Send but uses the connection for large messages, so that other requests do not queue behind
+// largeMsg.
+func (c *Cluster) SendBulk(to *Node, op replica.Op, largeMsg []byte, deadline time.Time, done func(Answer)) error {
+	return c.SendWithReplyBuffer(nil, to, to.Peer.Bulk(), op, largeMsg, nil, deadline, done)
 }
 
 // SendWithReplyBuffer is like Send but appends the reply's body to buf. via must be to.Peer or to.Peer.Bulk().
@@ -106,13 +107,13 @@ func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.BackoffL
 //
 // The transport may close a connection that is stuck on a large message before the request times out. A disconnect
 // after a long wait therefore counts as a timeout too.
-func (c *Cluster) UpdateAdaptiveTimeout(allowance *pace.SlowLinkBackoff, step pace.BackoffLevel, a Answer) {
+func (c *Cluster) UpdateAdaptiveTimeout(backoff *pace.SlowLinkBackoff, step pace.BackoffLevel, a Answer) {
 	blocked := errs.IsAny(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
 	switch {
 	case a.Err == nil:
-		allowance.RecordReply(step, a.Took, c.life.MaxRequest)
+		backoff.RecordReply(step, a.Took, c.life.MaxRequest)
 	case a.Err == errs.Timeout, blocked:
-		allowance.RecordTimeout(step)
+		backoff.RecordTimeout(step)
 	}
 }
 
@@ -152,7 +153,7 @@ func (c *Cluster) sendAndWaitWhileUp(ctx context.Context, uid, epoch uint64, sen
 			return a
 		case <-v.replaced:
 		case <-ctx.Done():
-			return Answer{Err: run.ContextErr(ctx)}
+			return Answer{Err: run.TranslateContextErr(ctx)}
 		}
 	}
 }
@@ -166,7 +167,7 @@ func (c *Cluster) AskAll(v *View, op replica.Op, key []byte, own <-chan Answer, 
 		if n := &v.Nodes[i]; n.Local() {
 			asked[i] = own
 		} else if n.Up() {
-			q := replica.Request{To: n.UID, Epoch: v.Number, Stamp: c.store.Clock.Now(), Key: key}
+			q := replica.Request{To: n.UID, Epoch: v.Number, Stamp: c.store.Clock.TimestampForMessage(), Key: key}
 			answer := make(chan Answer, 1)
 			sent := run.Now()
 			done := func(a Answer) { a.Took = run.Since(sent); answer <- a }
@@ -219,7 +220,7 @@ func (c *Cluster) ObserveClockAndEpoch(p *replica.Reply, from *Node) {
 	// Ignore the error. It only means that the timestamp is too far ahead, and the reply is still usable.
 	_ = c.store.Clock.Observe(p.Stamp)
 	if p.Epoch > c.View().Number {
-		c.members.enqueuePeerEpoch(from.Addr, p.Epoch)
+		c.members.notifyLoopOfPeerEpoch(from.Addr, p.Epoch)
 	}
 }
 

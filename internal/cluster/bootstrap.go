@@ -106,7 +106,7 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 	first := m.firstEpoch
 	m.firstEpoch = nil
 	first.Origin = origin
-	return m.applyTopologyEffects(m.agent.Found(m.timeScaledForSlowDisk(now), first))
+	return m.applyTopologyEffects(m.agent.Found(m.timeForConsensusTimeouts(now), first))
 }
 
 const (
@@ -173,7 +173,7 @@ func (m *membership) mayHaveUnknownMembers(v *View) (may bool) {
 		} else if id.Cluster == v.Cluster && id.Boot != m.cluster.store.Self.Actor {
 			may = true
 			if !m.askedForUnknownMembers {
-				m.enqueuePeerEpoch(addr, v.Number+1)
+				m.notifyLoopOfPeerEpoch(addr, v.Number+1)
 				m.askedForUnknownMembers = true
 			}
 		}
@@ -241,7 +241,7 @@ func (m *membership) surveySeeds() topology.Survey {
 // clusterNotFormedError explains why the cluster has not formed yet. It adds the seeds' DNS and connection errors
 // to the reason given in waiting.
 func (m *membership) clusterNotFormedError(waiting error) error {
-	why := append(errorList{waiting}, m.seeds.unresolvedErrors()...)
+	why := append(errorList{waiting}, m.seeds.noAddressErrors()...)
 	for _, addr := range m.seeds.addrs() {
 		if err := m.cluster.mux.Peer(addr).Err(); err != nil {
 			why = append(why, fmt.Errorf("%s: %w", addr, err))
@@ -255,8 +255,8 @@ func (m *membership) clusterNotFormedError(waiting error) error {
 
 func sortedUnique(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
 
-// An InitialDataSource chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
-type InitialDataSource interface {
+// A RestoreSource chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
+type RestoreSource interface {
 	// ChooseInitialData selects the backup to restore. It returns the encoded restore point (origin), and a hash of
 	// the backed-up cluster's identity and the requested time (source).
 	//
@@ -286,7 +286,7 @@ func (c *Cluster) FailRestore(err error) { c.members.setFatalError(restoreFailur
 func (c *Cluster) isLoadingRestoredData() bool { return c.store.Loading.PendingPartitions() != nil }
 
 // publishNewEpoch publishes a view of the membership epoch that was just installed. It first notifies the
-// InitialDataSource, which must see each epoch before any request is served in it.
+// RestoreSource, which must see each epoch before any request is served in it.
 func (m *membership) publishNewEpoch() {
 	m.beganRestore = m.beganRestore || m.cluster.isLoadingRestoredData()
 	m.cluster.cfg.Origin.OnEpochEntered(m.cluster.store.Place().Epoch)

@@ -26,11 +26,11 @@ func (c *Cluster) CanServeDefaultConsistency() bool {
 	return c.Ready() && (!c.IsConfinedToOwnDataCentre() || c.cfg.LocalLevels)
 }
 
-// ServesReadsInOwnCentre reports whether members in the same data centre may read from this node. That is allowed
+// IsReadableFromOwnDataCentre reports whether members in the same data centre may read from this node. That is allowed
 // in either of two cases:
 //   - A majority of the cluster has confirmed that the node's data directory is not an old copy.
 //   - The node works only within its own data centre, because the other centres were unreachable at startup.
-func (c *Cluster) ServesReadsInOwnCentre() bool {
+func (c *Cluster) IsReadableFromOwnDataCentre() bool {
 	return c.IsConfinedToOwnDataCentre() || c.IsDataDirConfirmedCurrent()
 }
 
@@ -60,13 +60,13 @@ func (v *View) countVotersInOwnCentre() (n int) {
 	return n
 }
 
-// updateDataCentreConfinement decides whether this node serves only within its own data centre. The node enters
+// updateOwnDataCentreOnlyMode decides whether this node serves only within its own data centre. The node enters
 // that mode if, since starting, it has reached a majority of the voters there but not of the whole cluster. The
 // mode ends when the node reaches a cluster-wide majority, or when its membership is in doubt.
 //
 // A node started from a backup never enters the mode, because its whole centre may have been restored to an old
 // state.
-func (m *membership) updateDataCentreConfinement() {
+func (m *membership) updateOwnDataCentreOnlyMode() {
 	v := m.cluster.View()
 	if v == nil || (!m.cluster.IsConfinedToOwnDataCentre() && m.reachedMajority) {
 		return

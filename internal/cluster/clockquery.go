@@ -66,7 +66,7 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 			c.requestTime(n, false)
 		case len(body) >= 16:
 			if epoch := uint64At(body, 4); epoch > c.cluster.View().Number {
-				c.cluster.members.enqueuePeerEpoch(n.Addr, epoch)
+				c.cluster.members.notifyLoopOfPeerEpoch(n.Addr, epoch)
 			}
 			n.Peer.NoteAnswer(sent)
 			if n.Peer.UsualRoundTrip() == 0 {
@@ -128,7 +128,7 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	case len(request) < 32:
 		return encodeUint64s(wall, reached)
 	}
-	stamp, shared := c.cluster.store.Clock.StampForClockSync(c.cluster.Ready())
+	stamp, shared := c.cluster.store.Clock.TimestampForClockSync(c.cluster.Ready())
 	reply := encodeUint64s(wall, reached, stamp, boolToUint64(shared), c.cluster.store.ReplyHeader(replica.OK).Epoch)
 	if uint64At(request, 3) == formWithHorizons {
 		reply = c.appendGCHorizons(reply, uint64At(request, 0))
@@ -198,8 +198,8 @@ const (
 	sampleSize  = 4
 )
 
-// A clockPollRotation tracks which voters to ask for their time next. It is guarded by clockMonitor.mu.
-type clockPollRotation struct {
+// A clockPollSchedule tracks which voters to ask for their time next. It is guarded by clockMonitor.mu.
+type clockPollSchedule struct {
 	// order holds the member indexes in polling order. Adjacent members often share a zone and a time server, so
 	// the order is shuffled to avoid polling them together.
 	order []int
@@ -216,7 +216,7 @@ type clockPollRotation struct {
 func (c *clockMonitor) pickVotersToPollLocked(v *View, clockConfirmed bool) (memberIndexes map[int]bool) {
 	s := &c.mu.sample
 	if v.Voters() <= sampleAbove {
-		*s = clockPollRotation{}
+		*s = clockPollSchedule{}
 		return nil
 	}
 	if s.polledAt == nil {
@@ -243,9 +243,9 @@ func (c *clockMonitor) pickVotersToPollLocked(v *View, clockConfirmed bool) (mem
 	return due
 }
 
-// isPollingSubsetLocked reports whether this node has recently asked only a sample of the voters for their time. If
+// pollsOnlySomeVotersLocked reports whether this node has recently asked only a sample of the voters for their time. If
 // so, a voter without a clock reading may be healthy and simply not have been asked.
-func (c *clockMonitor) isPollingSubsetLocked() bool {
+func (c *clockMonitor) pollsOnlySomeVotersLocked() bool {
 	return c.cluster.Ready() && !c.isReadingExpired(c.mu.sample.lastSampledAt)
 }
 
@@ -254,7 +254,7 @@ func (c *clockMonitor) quorumSizeLocked() int {
 	if c.cluster.IsConfinedToOwnDataCentre() {
 		return replica.Majority(c.cluster.View().countVotersInOwnCentre())
 	}
-	if c.isPollingSubsetLocked() {
+	if c.pollsOnlySomeVotersLocked() {
 		return replica.Majority(max(len(c.mu.sample.polledAt), sampleAbove) + 1)
 	}
 	return replica.Majority(c.cluster.View().Voters())

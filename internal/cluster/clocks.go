@@ -49,7 +49,7 @@ type clockMonitor struct {
 		// horizonsCompared holds the IDs of the peers whose tombstone GC horizons have been compared with the local
 		// data directory, to detect whether the directory is an old copy.
 		horizonsCompared map[string]bool
-		sample           clockPollRotation
+		sample           clockPollSchedule
 	}
 }
 
@@ -89,10 +89,10 @@ func (e clockOffsetEstimate) compare(other clockOffsetEstimate) int {
 	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.uncertainty, other.uncertainty))
 }
 
-// mostPreciseOverlapping returns the most precise estimate that is compatible with e, which may be e itself. Two
+// bestCompatibleEstimate returns the most precise estimate that is compatible with e, which may be e itself. Two
 // estimates are compatible if their error intervals overlap. In practice, this prefers a nearby member's clock
 // reading to a distant member's.
-func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate) clockOffsetEstimate {
+func (e clockOffsetEstimate) bestCompatibleEstimate(others []clockOffsetEstimate) clockOffsetEstimate {
 	best := e
 	for _, other := range others {
 		overlaps := (other.offset - e.offset).Abs() <= other.uncertainty+e.uncertainty
@@ -119,7 +119,7 @@ func (c *Cluster) HasComparedClockWithPeers() bool {
 	if c.IsDataDirConfirmedCurrent() || !defences.ComparedClock {
 		return true
 	}
-	_, shared := c.store.Clock.StampForClockSync(false)
+	_, shared := c.store.Clock.TimestampForClockSync(false)
 	return c.IsConfinedToOwnDataCentre() && shared
 }
 
@@ -238,8 +238,8 @@ func (c *clockMonitor) respondingVoters() (serving, starting []string) {
 	return serving, starting
 }
 
-// pollStartingVoters requests the time again from the voters whose last reply said that they were starting.
-func (c *clockMonitor) pollStartingVoters() {
+// pollVotersStillStartingUp requests the time again from the voters whose last reply said that they were starting.
+func (c *clockMonitor) pollVotersStillStartingUp() {
 	_, starting := c.respondingVoters()
 	v := c.cluster.View()
 	for i := range v.Nodes {
@@ -262,7 +262,7 @@ func (c *clockMonitor) dropReading(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.mu.readings, id)
-	if c.isPollingSubsetLocked() {
+	if c.pollsOnlySomeVotersLocked() {
 		c.mu.sample.rejectedAt[id] = run.Now()
 	}
 }
@@ -319,7 +319,7 @@ func (c *clockMonitor) compareClockWithMajorityLocked() (confirmed bool) {
 	median := offsets[len(offsets)/2]
 	majority := replica.Majority(len(offsets))
 	agree := slices.DeleteFunc(offsets, func(e clockOffsetEstimate) bool { return (e.offset - median.offset).Abs() > bound })
-	best := median.mostPreciseOverlapping(agree)
+	best := median.bestCompatibleEstimate(agree)
 	offset := best.offset
 	if agreed := c.agreed.Load(); agreed != nil {
 		offset = agreed.Time.Add(now.Sub(agreed.At)).Sub(wall)
@@ -360,7 +360,7 @@ func (c *clockMonitor) updateMajorityTimeLocked(wall time.Time, isWallConfirmed 
 		// time that the previous update set.
 		return
 	}
-	stamp, shared := c.cluster.store.Clock.StampForClockSync(c.cluster.Ready())
+	stamp, shared := c.cluster.store.Clock.TimestampForClockSync(c.cluster.Ready())
 	byShared := map[bool][]time.Time{}
 	add := func(stamps clock.MajorityTime, shared bool) {
 		if stamps != (clock.MajorityTime{}) {
@@ -393,7 +393,7 @@ func (c *clockMonitor) updateMajorityTimeLocked(wall time.Time, isWallConfirmed 
 func (c *clockMonitor) initMajorityTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, shared := c.cluster.store.Clock.StampForClockSync(false)
+	_, shared := c.cluster.store.Clock.TimestampForClockSync(false)
 	if shared || len(c.mu.readings) == 0 || !defences.ComparedClock {
 		return
 	}
@@ -419,14 +419,14 @@ func (c *clockMonitor) countRespondingVoters() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireReadingsLocked()
-	if c.isPollingSubsetLocked() {
+	if c.pollsOnlySomeVotersLocked() {
 		return c.cluster.View().Voters() - len(c.mu.sample.rejectedAt)
 	}
 	unheard := func(n Node) bool {
 		isLiveVoter := !n.Local() && !n.Dead && c.cluster.View().isVoter(n.ID)
 		return isLiveVoter && c.mu.readings[n.ID].at.IsZero() && !c.isUnknownToGossip(n.ID)
 	}
-	if stamp, _ := c.cluster.store.Clock.StampForClockSync(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
+	if stamp, _ := c.cluster.store.Clock.TimestampForClockSync(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
 		return 0
 	}
 	return c.countVotersWithReadingsLocked()

@@ -50,7 +50,7 @@ type Config struct {
 	// if this node bootstraps a cluster.
 	Policy topology.Policy
 	// Origin chooses the initial data if this node bootstraps a cluster.
-	Origin InitialDataSource
+	Origin RestoreSource
 	// Archives is set if the node uploads to an archive.
 	Archives bool
 	// RestoresAutomatically is set if the cluster is configured to restore itself from its archive after all nodes
@@ -85,7 +85,7 @@ type Cluster struct {
 	clients  ClientServer
 	members  *membership
 	clocks   clockMonitor
-	relays   relayMatcher
+	relays   relayedWriteReceiver
 
 	view atomic.Pointer[View]
 	// started is set by Start. Requests can arrive earlier, as soon as the listener is open.
@@ -128,13 +128,13 @@ func (c *Cluster) Listen() error {
 	addr := ""
 	if c.cfg.Listen != "" {
 		alone := len(chain) > 0 && len(chain[len(chain)-1].Members) == 1
-		if lead := c.store.Clock.SkewAfterCrash(); lead > 0 && alone && c.cfg.Archives {
+		if lead := c.store.Clock.TimeAheadDueToCrash(); lead > 0 && alone && c.cfg.Archives {
 			// After a crash, the hybrid logical clock restarts ahead of the wall clock. Wait for the wall clock to
 			// catch up. Otherwise a joining node would adopt the skew, and the archive would record wrong times for
 			// writes.
 			c.life.SleepUnlessStopped(lead)
 		}
-		if err := c.openMux(); err != nil {
+		if err := c.openTransport(); err != nil {
 			if opErr, ok := errors.AsType[*net.OpError](err); ok {
 				// The outer errors only repeat the address.
 				err = opErr.Err
@@ -153,7 +153,7 @@ func (c *Cluster) Listen() error {
 	return c.cfg.CheckOptions(c.View())
 }
 
-func (c *Cluster) openMux() (err error) {
+func (c *Cluster) openTransport() (err error) {
 	t := c.cfg.Transport
 	m := c.members
 	if t == nil {
@@ -173,9 +173,9 @@ func (c *Cluster) openMux() (err error) {
 		Clients:      c.cfg.clientAdmissionRules(c.clients.Authenticator()),
 		GetClientCAs: c.cfg.GetClientCAs,
 		Departed:     c.clients.Departed,
-		Arrived:      m.queueInboundConn,
+		Arrived:      m.maybeReportInboundConn,
 		Incognito:    m.shouldHideClusterID,
-		NameOf:       func(addr string) string { return m.seeds.hostnameFor(addr, c.cfg.Policy.Owners > 0) },
+		NameOf:       func(addr string) string { return m.seeds.tlsServerNameFor(addr, c.cfg.Policy.Owners > 0) },
 		Pings:        true,
 		Compress:     c.cfg.shouldCompress,
 		Limits: transport.Limits{

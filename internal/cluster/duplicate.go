@@ -96,7 +96,7 @@ func (m *membership) recordRejectionAsDuplicate(from *Node, addr string) {
 	}
 	// This node may have been replaced by the other process that uses its ID. Ask for the next membership epoch to
 	// find out.
-	m.enqueuePeerEpoch(from.Addr, m.cluster.View().Number+1)
+	m.notifyLoopOfPeerEpoch(from.Addr, m.cluster.View().Number+1)
 }
 
 // recentDuplicateNodeError returns an error if a member has rejected this node in the last 2.5 gossip intervals

@@ -52,10 +52,10 @@ func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.E
 	return nil
 }
 
-// timeScaledForSlowDisk returns the clock reading for the membership consensus protocol. The clock runs slower on a
+// timeForConsensusTimeouts returns the clock reading for the membership consensus protocol. The clock runs slower on a
 // slow disk, which stretches the protocol's timeouts. Otherwise proposals, which need at least four disk syncs,
 // would keep timing out or preempting each other.
-func (m *membership) timeScaledForSlowDisk(now time.Time) time.Time {
+func (m *membership) timeForConsensusTimeouts(now time.Time) time.Time {
 	return m.agentClock.Advance(now, &m.cluster.store.Keys.SyncTime)
 }
 
@@ -64,7 +64,7 @@ func (m *membership) timeScaledForSlowDisk(now time.Time) time.Time {
 func (m *membership) applyTopologyEffects(effects ...topology.Effects) error {
 	m.pending = append(m.pending, effects...)
 	for ; len(m.pending) > 0; m.pending = m.pending[1:] {
-		err := m.persistAndSend(m.pending[0])
+		err := m.saveStateThenSendMessages(m.pending[0])
 		if isDiskUnwritable(err) {
 			return nil
 		}
@@ -83,9 +83,9 @@ func isDiskUnwritable(err error) bool {
 	return errs.IsAny(err, errs.NoSpace, errs.Overloaded, errs.ReadOnly, errs.Uncertain)
 }
 
-// persistAndSend makes the topology agent's state durable, publishes any new epochs, and only then sends the
+// saveStateThenSendMessages makes the topology agent's state durable, publishes any new epochs, and only then sends the
 // agent's messages (rule: epoch-durable).
-func (m *membership) persistAndSend(e topology.Effects) (err error) {
+func (m *membership) saveStateThenSendMessages(e topology.Effects) (err error) {
 	if len(e.Learned) > 0 || e.State != nil {
 		if err := m.cluster.store.RaiseFormatVersion(m.agent.Format()); err != nil {
 			return err
@@ -327,15 +327,15 @@ const expiredValueRetention = 10 * time.Second
 // behind, which older releases never purge.
 const maxTombstoneGCLag = time.Minute
 
-// A monotonicTimeEstimator gives a conservative estimate of the current time that ignores wall clock jumps. The
+// A conservativeWallClock gives a conservative estimate of the current time that ignores wall clock jumps. The
 // estimate advances with the monotonic clock. It also catches up with the tombstone GC horizon, which all owners
 // agree is in the past.
 //
 // On a new node, the estimate starts at the wall time on which a majority agrees. After a restart it starts at the
 // GC horizon, even if that is old, because wall clocks may be wrong after a reboot.
-type monotonicTimeEstimator struct{ clock.MajorityTime }
+type conservativeWallClock struct{ clock.MajorityTime }
 
-func (e *monotonicTimeEstimator) now(agreed *clock.MajorityTime, horizon time.Time, firstStart bool) time.Time {
+func (e *conservativeWallClock) now(agreed *clock.MajorityTime, horizon time.Time, firstStart bool) time.Time {
 	switch {
 	case e.At.IsZero() && firstStart:
 		e.MajorityTime = *agreed
@@ -350,15 +350,15 @@ func (e *monotonicTimeEstimator) now(agreed *clock.MajorityTime, horizon time.Ti
 	return e.Time.Add(run.Since(e.At))
 }
 
-// expiredValueCutoff returns a Unix time in milliseconds. If a record expired before that time, compactions may
+// expiryCutoffForCompaction returns a Unix time in milliseconds. If a record expired before that time, compactions may
 // discard its value and leave an empty record. One clock may be wrong, so the result is based on the earliest of
-// three: the local wall clock, the majority's time and a monotonicTimeEstimator (rule: deadline-stays).
+// three: the local wall clock, the majority's time and a conservativeWallClock (rule: deadline-stays).
 //
 // The result is 0, which discards nothing, in these cases:
 //   - No majority has agreed on the time yet.
 //   - Tombstone GC is keeping up, and will remove the records anyway.
 //   - A member runs an older release, which would hide the empty records but never purge them.
-func (m *membership) expiredValueCutoff() (unixMillis int64) {
+func (m *membership) expiryCutoffForCompaction() (unixMillis int64) {
 	v := m.cluster.View()
 	agreed := m.cluster.clocks.agreed.Load()
 	if agreed == nil {

@@ -121,8 +121,8 @@ func (m *membership) acceptsTopologyMessage(msg []byte) bool {
 	return len(d.clusters) == 0 || cluster == d.chosen
 }
 
-// conflictError returns an error that lists the seeds by cluster, or nil unless they belong to several clusters.
-func (d *seedDiscovery) conflictError() error {
+// multipleClustersError returns an error that lists the seeds by cluster, or nil unless they belong to several clusters.
+func (d *seedDiscovery) multipleClustersError() error {
 	if _, ok := d.commonClusterID(); ok {
 		return nil
 	}
@@ -146,7 +146,7 @@ var errAlreadyInCluster = wording.Errorf("this node belongs to a cluster and for
 func (m *membership) recordWhyNotMember() {
 	denied := m.agent.Denied()
 	waiting := m.agent.Waiting()
-	if err := m.discovery.conflictError(); err != nil {
+	if err := m.discovery.multipleClustersError(); err != nil {
 		denied = nil
 		waiting = err
 	} else if m.seeds.formerEpoch.Load() != nil && len(m.discovery.clusters) == 0 {
@@ -200,8 +200,8 @@ type memberListRequests struct {
 	byAddr map[string]memberListRequest
 }
 
-// statusForAddr reports whether a member list request to addr is pending, and whether a new one may be started.
-func (q *memberListRequests) statusForAddr(addr string) (pending, mayAsk bool) {
+// requestStatus reports whether a member list request to addr is pending, and whether a new one may be started.
+func (q *memberListRequests) requestStatus(addr string) (pending, mayAsk bool) {
 	q.Lock()
 	defer q.Unlock()
 	in, known := q.byAddr[addr]
@@ -255,7 +255,7 @@ func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	if !v.isNewSingleNodeCluster() || m.fatal.Load() != nil {
 		return false
 	}
-	open, free := m.inquiries.statusForAddr(other.Addr)
+	open, free := m.inquiries.requestStatus(other.Addr)
 	return open || (free && other.Addr != "" && v.isOtherCluster(&other))
 }
 
@@ -266,12 +266,12 @@ func (m *membership) isHidingClusterIDFrom(addr string) bool {
 	return m.inquiries.byAddr[addr].pending && m.cluster.View() != nil
 }
 
-// queueInboundConn tells the membership loop about an inbound connection that may reveal members unknown to this
+// maybeReportInboundConn tells the membership loop about an inbound connection that may reveal members unknown to this
 // node. That is possible in three cases:
 //   - The peer is in another cluster.
 //   - This node has not joined a cluster.
 //   - This node knows of only one voter, so there is no other voter to report a newer member list.
-func (m *membership) queueInboundConn(c transport.Conn) {
+func (m *membership) maybeReportInboundConn(c transport.Conn) {
 	id := c.Remote()
 	v := m.cluster.View()
 	isMember := id.Role == transport.RoleNode && id.Cluster != [16]byte{} && id.Addr != ""
@@ -288,18 +288,18 @@ func (m *membership) maybeAskPeerForMemberList(now time.Time, id *transport.Iden
 	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {
 	case v == nil && len(m.discovery.clusters) == 0 && m.seeds.formerEpoch.Load() == nil, v.isNewSingleNodeCluster() && v.isOtherCluster(id):
-		m.requestOtherClusterMembers(now, id.Addr)
+		m.startMemberListRequest(now, id.Addr)
 		m.retryMemberListRequests(now)
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
 		// The dialing node belongs to this cluster but is missing from the local member list, so the list must be
 		// out of date. Ask that node for a newer epoch.
-		m.enqueuePeerEpoch(id.Addr, v.Number+1)
+		m.notifyLoopOfPeerEpoch(id.Addr, v.Number+1)
 	}
 	m.disconnectOtherClusters()
 }
 
-func (m *membership) requestOtherClusterMembers(now time.Time, addr string) {
-	if _, free := m.inquiries.statusForAddr(addr); !free || addr == m.cluster.mux.Addr() {
+func (m *membership) startMemberListRequest(now time.Time, addr string) {
+	if _, free := m.inquiries.requestStatus(addr); !free || addr == m.cluster.mux.Addr() {
 		return
 	}
 	if m.cluster.View() != nil {
@@ -338,7 +338,7 @@ func (m *membership) retryMemberListRequests(now time.Time) {
 	if m.cluster.View().isNewSingleNodeCluster() {
 		for _, addr := range m.seeds.addrs() {
 			if errors.Is(m.cluster.mux.Peer(addr).Err(), transport.ErrWrongCluster) {
-				m.requestOtherClusterMembers(now, addr)
+				m.startMemberListRequest(now, addr)
 			}
 		}
 	}
@@ -384,7 +384,7 @@ func (m *membership) consumeMemberListReply(now time.Time, msg []byte) (consumed
 	}
 	m.endMemberListRequest(now, from)
 	switch v := m.cluster.View(); {
-	case v == nil && m.isListedByNameAndAddr(e):
+	case v == nil && m.isOwnNameAndAddrIn(e):
 		m.firstEpoch = nil
 		m.discovery.metMember = true
 		m.seeds.formerEpoch.Store(e)
@@ -400,8 +400,8 @@ func (m *membership) consumeMemberListReply(now time.Time, msg []byte) (consumed
 	return true, nil
 }
 
-// isListedByNameAndAddr reports whether e has a member with this node's name and address.
-func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
+// isOwnNameAndAddrIn reports whether e has a member with this node's name and address.
+func (m *membership) isOwnNameAndAddrIn(e *topology.Epoch) bool {
 	member, ok := e.Member(m.cluster.store.Self.ID)
 	return ok && member.Addr == m.cluster.mux.Addr()
 }

@@ -186,7 +186,7 @@ func (m *membership) applyGossipChanges() {
 			m.announceRestart(c.Addr)
 		}
 		if n := uint64At(c.Meta, 0); known != nil && n > known.Number {
-			m.enqueuePeerEpoch(c.Addr, n)
+			m.notifyLoopOfPeerEpoch(c.Addr, n)
 		}
 	}
 	m.publishView()

@@ -46,7 +46,7 @@ type membership struct {
 	// The following fields are owned by the membership loop.
 	gossip     *gossip.Gossip // nil without a listener
 	agent      *topology.Agent
-	agentClock pace.SyncLatencyScaledClock
+	agentClock pace.DiskAwareTimeoutClock
 	// pending holds the topology agent's state changes and messages that must wait until the disk is writable.
 	pending []topology.Effects
 	// While a node joins an empty cluster, reads and writes are blocked so that there is no data to copy.
@@ -85,7 +85,7 @@ type membership struct {
 	slowWAL            slowWALDetector
 	diskFlags          byte
 	reported           detectedSetupProblems
-	elapsed            monotonicTimeEstimator
+	elapsed            conservativeWallClock
 
 	// epochsToSave holds the epochs to write to the node's identity file next. savingIdentity serializes those
 	// writes.
@@ -142,7 +142,7 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 		return err
 	}
 	if len(chain) > 0 {
-		if err := m.cluster.store.ResumeFromEpochs(chain, m.agent.State()); err != nil {
+		if err := m.cluster.store.ActivateStoredEpochs(chain, m.agent.State()); err != nil {
 			return err
 		}
 	}
@@ -152,7 +152,7 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 			Seed: m.cluster.randomSeed(), Meta: m.localGossipMeta()})
 	}
 	if len(chain) == 0 {
-		m.agent.Join(m.timeScaledForSlowDisk(run.Now()))
+		m.agent.Join(m.timeForConsensusTimeouts(run.Now()))
 		return nil
 	}
 	m.startWaitForUnknownMembers(chain[len(chain)-1])
@@ -177,8 +177,8 @@ func (m *membership) enqueueMessage(op replica.Op, body []byte) {
 	}
 }
 
-// enqueuePeerEpoch tells the membership loop that the node at addr knows the given epoch.
-func (m *membership) enqueuePeerEpoch(addr string, epoch uint64) {
+// notifyLoopOfPeerEpoch tells the membership loop that the node at addr knows the given epoch.
+func (m *membership) notifyLoopOfPeerEpoch(addr string, epoch uint64) {
 	m.enqueue(membershipEvent{addr: addr, epoch: epoch})
 }
 
@@ -219,7 +219,7 @@ func (m *membership) loop() {
 		}
 		m.applyGossipChanges()
 		m.updateReadiness()
-		m.updateDataCentreConfinement()
+		m.updateOwnDataCentreOnlyMode()
 	}
 }
 
@@ -237,15 +237,15 @@ func (m *membership) dispatchEvent(in membershipEvent) error {
 		// Drop the event, because earlier changes to the membership state are still waiting to be written to disk.
 		// The membership protocol retransmits lost messages.
 	case in.call != nil:
-		return m.applyTopologyEffects(in.call(m.timeScaledForSlowDisk(now)))
+		return m.applyTopologyEffects(in.call(m.timeForConsensusTimeouts(now)))
 	case in.op == replica.OpTopology:
 		if taken, err := m.consumeMemberListReply(now, in.body); taken || !m.acceptsTopologyMessage(in.body) {
 			return err
 		}
-		return m.applyTopologyEffects(m.agent.Step(m.timeScaledForSlowDisk(now), in.body))
+		return m.applyTopologyEffects(m.agent.Step(m.timeForConsensusTimeouts(now), in.body))
 	default:
 		m.lastUse[in.addr] = now
-		return m.applyTopologyEffects(m.agent.Heard(m.timeScaledForSlowDisk(now), in.addr, in.epoch))
+		return m.applyTopologyEffects(m.agent.Heard(m.timeForConsensusTimeouts(now), in.addr, in.epoch))
 	}
 	return nil
 }
@@ -261,12 +261,12 @@ func (m *membership) tick() error {
 		m.tickGossip(now)
 		m.cluster.clocks.pollClocks()
 		m.askSeedForEpoch()
-		m.cluster.store.SetExpiredValueCutoff(m.expiredValueCutoff())
+		m.cluster.store.SetExpiredValueCutoff(m.expiryCutoffForCompaction())
 		m.refreshMemberHealth(now)
 		m.closeIdleConns(now)
 	}
 	if m.shouldWaitForStartingVoters() {
-		m.cluster.clocks.pollStartingVoters()
+		m.cluster.clocks.pollVotersStillStartingUp()
 	}
 	if err := m.stopServingIfDuplicate(); err != nil {
 		return err
@@ -280,7 +280,7 @@ func (m *membership) tick() error {
 	if err := m.bootstrapCluster(now); err != nil {
 		return err
 	}
-	if err := m.applyTopologyEffects(m.agent.Tick(m.timeScaledForSlowDisk(now))); err != nil {
+	if err := m.applyTopologyEffects(m.agent.Tick(m.timeForConsensusTimeouts(now))); err != nil {
 		return err
 	}
 	m.recordWhyNotMember()

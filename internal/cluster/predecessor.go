@@ -53,7 +53,7 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 		if c.mux != nil {
 			// Register the address so that the membership loop closes the connection once it is idle. The 0 stands
 			// for an unknown epoch.
-			c.members.enqueuePeerEpoch(m.Addr, 0)
+			c.members.notifyLoopOfPeerEpoch(m.Addr, 0)
 		}
 		calls = append(calls, startPing(mux.Peer(m.Addr), deadline))
 	}

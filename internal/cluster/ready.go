@@ -58,21 +58,21 @@ func (m *membership) isCurrentMember() bool {
 	return v != nil && v.Self >= 0 && m.cluster.clocks.newestReportedEpoch() <= v.Number && m.recentDuplicateNodeError() == nil
 }
 
-// ServingView returns the view in which to coordinate a new call, or an error if the node is not ready.
-func (c *Cluster) ServingView() (*View, error) {
+// ViewIfReady returns the view in which to coordinate a new call, or an error if the node is not ready.
+func (c *Cluster) ViewIfReady() (*View, error) {
 	if c.Ready() {
 		return c.View(), nil
 	}
 	return nil, c.NotReadyError()
 }
 
-// ViewForRunningCall is like ServingView, but also succeeds while this node is leaving the cluster. Calls in
+// ViewIfReadyOrLeaving is like ViewIfReady, but also succeeds while this node is leaving the cluster. Calls in
 // progress may already have written data, so they are allowed to finish before the node is removed.
-func (c *Cluster) ViewForRunningCall() (*View, error) {
+func (c *Cluster) ViewIfReadyOrLeaving() (*View, error) {
 	if c.isDeparting() && c.IsDataDirConfirmedCurrent() && c.members.fatal.Load() == nil {
 		return c.View(), nil
 	}
-	return c.ServingView()
+	return c.ViewIfReady()
 }
 
 // joinWait is how long AwaitReady waits for a joining node, which already serves calls, to receive its data.
@@ -153,7 +153,7 @@ func (m *membership) updateReadiness() {
 		if m.cluster.store.Self.FromBackup {
 			// Ignore a failure. The next start would merely repeat the checks for a node that is started from a
 			// backup.
-			_ = m.cluster.store.ClearStartedFromBackup()
+			_ = m.cluster.store.ClearStartedFromBackupFlag()
 		}
 	}
 	serving, starting := m.cluster.clocks.respondingVoters()
@@ -267,7 +267,7 @@ func (c *Cluster) NotReadyError() error {
 		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are permanently gone, %w)",
 			waiting, c.lostMajorityAdvice())
 	}
-	why = append(why, m.seeds.unresolvedErrors()...)
+	why = append(why, m.seeds.noAddressErrors()...)
 	if why != nil {
 		return fmt.Errorf("%w: %w", waiting, why)
 	}
@@ -308,7 +308,7 @@ func (m *membership) notMemberError() error {
 	if p := m.waiting.Load(); p != nil {
 		return m.clusterNotFormedError(*p)
 	}
-	why := m.seeds.unresolvedErrors()
+	why := m.seeds.noAddressErrors()
 	addrs := m.seeds.addrs()
 	if err := m.rejected.recentError(); err != nil {
 		why = append(why, err)

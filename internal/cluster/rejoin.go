@@ -37,7 +37,7 @@ func (c *Cluster) RestoresAutomatically() bool { return c.cfg.RestoresAutomatica
 // nil if the node has no cluster to rejoin.
 func (m *membership) epochBeforeRejoin() *topology.Epoch {
 	e := m.cluster.store.Self.FormerEpoch
-	if e != nil && m.cluster.cfg.RestoresAutomatically && fleet.AreMostEphemeralOwnersStopping(e) {
+	if e != nil && m.cluster.cfg.RestoresAutomatically && fleet.WillMostOwnersLoseDisks(e) {
 		return nil
 	}
 	return e
@@ -47,7 +47,7 @@ func (m *membership) epochBeforeRejoin() *topology.Epoch {
 // shutdown. v may be nil.
 func (c *Cluster) isStandbyOfStoppingCluster(v *View) bool {
 	isStandby := v != nil && v.Self >= 0 && v.Members[v.Self].Weight == 0
-	return c.cfg.RestoresAutomatically && c.mux != nil && isStandby && fleet.AreMostEphemeralOwnersStopping(v.Epoch)
+	return c.cfg.RestoresAutomatically && c.mux != nil && isStandby && fleet.WillMostOwnersLoseDisks(v.Epoch)
 }
 
 // failIfAllOwnersGone returns ErrAbandoned once all of the cluster's data owners have been gone for abandonedAfter.
@@ -79,7 +79,7 @@ func (m *membership) areAllOwnersGone() bool {
 		return false
 	case v == nil:
 		isMember := func(id transport.Identity) bool { return id.Cluster != [16]byte{} || m.discovery.memberBoots[id.Boot] }
-		return m.discovery.metMember && m.epochBeforeRejoin() == nil && m.isCertainNoLiveSeedMatches(isMember)
+		return m.discovery.metMember && m.epochBeforeRejoin() == nil && m.canRuleOutAllSeeds(isMember)
 	case !m.cluster.isStandbyOfStoppingCluster(v) || !m.isCurrentMember():
 		return false
 	}
@@ -98,13 +98,13 @@ func (m *membership) areAllOwnersGone() bool {
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)
 	}
-	return m.isCertainNoLiveSeedMatches(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
+	return m.canRuleOutAllSeeds(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// isCertainNoLiveSeedMatches reports whether every other seed can be ruled out, either because it is down or
+// canRuleOutAllSeeds reports whether every other seed can be ruled out, either because it is down or
 // because the predicate rejects it. A refused connection proves that a seed is down. A timeout does not, because
 // the network may be partitioned.
-func (m *membership) isCertainNoLiveSeedMatches(matches func(transport.Identity) bool) bool {
+func (m *membership) canRuleOutAllSeeds(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.configuredAddrs() {
 		if addr == m.seeds.ownAddr {

@@ -45,9 +45,9 @@ const (
 	messageOverheadBytes = 512
 )
 
-// A relayMatcher pairs each write forwarded by a relay with the coordinator's request for its result. They may
+// A relayedWriteReceiver pairs each write forwarded by a relay with the coordinator's request for its result. They may
 // arrive in either order.
-type relayMatcher struct {
+type relayedWriteReceiver struct {
 	cluster *Cluster
 	lastID  atomic.Uint64
 	mu      struct {
@@ -66,10 +66,10 @@ type waitingRelayMessage struct {
 	expiry        *time.Timer
 }
 
-func (rs *relayMatcher) init(c *Cluster) {
+func (rs *relayedWriteReceiver) init(c *Cluster) {
 	rs.cluster = c
 	rs.mu.waiting = map[uint64]*waitingRelayMessage{}
-	c.Handle(opRelay, rs.serveRelay)
+	c.Handle(opRelay, rs.forwardAndExecuteWrite)
 	c.Handle(opForward, rs.serveForwardedWrite)
 	c.Handle(opAskResult, rs.serveResultRequest)
 }
@@ -89,7 +89,7 @@ func decodeRelayRequest(b []byte) (idAndOp, owners, request []byte, ok bool) {
 	return b[:9], b[10:end], b[end:], isRelayable(b[8], b[end:])
 }
 
-func (rs *relayMatcher) serveRelay(r Request) {
+func (rs *relayedWriteReceiver) forwardAndExecuteWrite(r Request) {
 	label, owners, request, ok := decodeRelayRequest(r.Body)
 	if !ok {
 		r.ReplyWithStatus(replica.Invalid)
@@ -107,20 +107,20 @@ func (rs *relayMatcher) serveRelay(r Request) {
 	rs.cluster.handlers[r.Op](r)
 }
 
-func (rs *relayMatcher) serveForwardedWrite(r Request) {
+func (rs *relayedWriteReceiver) serveForwardedWrite(r Request) {
 	if len(r.Body) > 8 && isRelayable(r.Body[8], r.Body[9:]) {
-		rs.executeOrAwaitCounterpart(uint64At(r.Body, 0), &waitingRelayMessage{request: bytes.Clone(r.Body[8:])})
+		rs.executeOnceBothArrive(uint64At(r.Body, 0), &waitingRelayMessage{request: bytes.Clone(r.Body[8:])})
 	}
 }
 
-func (rs *relayMatcher) serveResultRequest(r Request) {
-	rs.executeOrAwaitCounterpart(uint64At(r.Body, 0), &waitingRelayMessage{resultRequest: r})
+func (rs *relayedWriteReceiver) serveResultRequest(r Request) {
+	rs.executeOnceBothArrive(uint64At(r.Body, 0), &waitingRelayMessage{resultRequest: r})
 }
 
-// executeOrAwaitCounterpart executes a relayed write once both the write and the coordinator's request for its result have
+// executeOnceBothArrive executes a relayed write once both the write and the coordinator's request for its result have
 // arrived. msg is one of the two. If it is the first, it is stored for a limited time.
-func (rs *relayMatcher) executeOrAwaitCounterpart(id uint64, msg *waitingRelayMessage) {
-	other, waits := rs.matchOrStore(id, msg)
+func (rs *relayedWriteReceiver) executeOnceBothArrive(id uint64, msg *waitingRelayMessage) {
+	other, waits := rs.pairOrStoreMessage(id, msg)
 	if other == nil {
 		if !waits {
 			msg.replyWriteNotRelayed()
@@ -137,10 +137,10 @@ func (rs *relayMatcher) executeOrAwaitCounterpart(id uint64, msg *waitingRelayMe
 	rs.cluster.handlers[r.Op](r)
 }
 
-// matchOrStore pairs a relayed write with the request for its result. msg is one of the two. If its counterpart has
+// pairOrStoreMessage pairs a relayed write with the request for its result. msg is one of the two. If its counterpart has
 // already arrived, the counterpart is removed and returned. Otherwise msg is stored, unless it is a duplicate or
 // the memory limit is reached.
-func (rs *relayMatcher) matchOrStore(id uint64, msg *waitingRelayMessage) (other *waitingRelayMessage, stored bool) {
+func (rs *relayedWriteReceiver) pairOrStoreMessage(id uint64, msg *waitingRelayMessage) (other *waitingRelayMessage, stored bool) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	switch other := rs.mu.waiting[id]; {
@@ -160,7 +160,7 @@ func (rs *relayMatcher) matchOrStore(id uint64, msg *waitingRelayMessage) (other
 	return nil, true
 }
 
-func (rs *relayMatcher) expire(id uint64, msg *waitingRelayMessage) {
+func (rs *relayedWriteReceiver) expire(id uint64, msg *waitingRelayMessage) {
 	rs.mu.Lock()
 	waits := rs.mu.waiting[id] == msg
 	if waits {
@@ -172,7 +172,7 @@ func (rs *relayMatcher) expire(id uint64, msg *waitingRelayMessage) {
 	}
 }
 
-func (rs *relayMatcher) removeWaitingMessageLocked(id uint64) {
+func (rs *relayedWriteReceiver) removeWaitingMessageLocked(id uint64) {
 	h := rs.mu.waiting[id]
 	h.expiry.Stop()
 	rs.mu.bytes -= h.size()

@@ -108,7 +108,7 @@ func (c *Cluster) prefetchKeys(calls []transport.Preview) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, call := range calls {
 		reads := call.Op == replica.OpRead || call.Op == paxos.OpPrepare
-		if reads || (call.Op == replica.OpWrite && c.store.SyncsAsynchronously()) {
+		if reads || (call.Op == replica.OpWrite && c.store.AcksWritesBeforeSync()) {
 			tokens = append(tokens, lsm.Token(replica.KeyOf(call.Body)))
 		}
 	}
@@ -130,7 +130,7 @@ func (r Request) ServeOnWorker(serve func(Request)) {
 
 // ServeOnReadWorker is like ServeOnWorker, for an application read that may have to queue for the disk.
 func (r Request) ServeOnReadWorker(serve func(Request)) {
-	r.runOnWorker(serve, r.cluster.store.TryPeerReadAsync)
+	r.runOnWorker(serve, r.cluster.store.TryReadAsyncForPeer)
 }
 
 func (r Request) runOnWorker(serve func(Request), trySubmit func(func()) bool) {
@@ -185,7 +185,7 @@ func (r *Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) (viewIf
 		// removal and keeps sending.
 		r.ReplyWithStatus(replica.Stale)
 	case epoch > v.Number:
-		c.members.enqueuePeerEpoch(r.From, epoch)
+		c.members.notifyLoopOfPeerEpoch(r.From, epoch)
 		r.RetryWhenReady(func(ctx context.Context, deadline time.Time) error { return c.AwaitEpoch(ctx, epoch, deadline) })
 	default:
 		return v

@@ -122,7 +122,7 @@ func (s *seedList) hasUnresolvedName() bool {
 
 // hasPendingLookup reports whether the first lookup of any DNS seed is still in progress.
 func (s *seedList) hasPendingLookup() bool {
-	return slices.ContainsFunc(s.names, func(n *dnsSeed) bool { return len(n.cachedAddrs()) == 0 && n.unresolvedError() == nil })
+	return slices.ContainsFunc(s.names, func(n *dnsSeed) bool { return len(n.cachedAddrs()) == 0 && n.noAddressError() == nil })
 }
 
 // startResolvers starts one goroutine per DNS seed, which resolves the seed periodically.
@@ -142,12 +142,12 @@ func (s *seedList) startResolvers(life *run.Lifecycle) {
 	}
 }
 
-// hostnameFor returns the host name to verify in the TLS certificate of the peer at addr. That is the name of the
+// tlsServerNameFor returns the host name to verify in the TLS certificate of the peer at addr. That is the name of the
 // dns:// seed that resolved to addr, or "" if none did.
 //
 // If expectNewInstances is set, it falls back to the first dns:// seed, because the peer may have started after the
 // last lookup.
-func (s *seedList) hostnameFor(addr string, expectNewInstances bool) (hostname string) {
+func (s *seedList) tlsServerNameFor(addr string, expectNewInstances bool) (hostname string) {
 	for _, n := range s.names {
 		name, ok := strings.CutPrefix(n.seed, "dns://")
 		switch host, _, err := net.SplitHostPort(name); {
@@ -161,10 +161,10 @@ func (s *seedList) hostnameFor(addr string, expectNewInstances bool) (hostname s
 	return hostname
 }
 
-// unresolvedErrors returns an error for each DNS seed that has no address because its lookup failed or is slow.
-func (s *seedList) unresolvedErrors() (all errorList) {
+// noAddressErrors returns an error for each DNS seed that has no address because its lookup failed or is slow.
+func (s *seedList) noAddressErrors() (all errorList) {
 	for _, n := range s.names {
-		if err := n.unresolvedError(); err != nil {
+		if err := n.noAddressError(); err != nil {
 			all = append(all, fmt.Errorf("%s: %w", n.seed, err))
 		}
 	}
@@ -269,9 +269,9 @@ func (n *dnsSeed) resolve(ctx context.Context) (changed bool) {
 	return changed
 }
 
-// unresolvedError returns why the seed has no address. It returns nil if the seed has an address, or its first
+// noAddressError returns why the seed has no address. It returns nil if the seed has an address, or its first
 // lookup has only just started.
-func (n *dnsSeed) unresolvedError() error {
+func (n *dnsSeed) noAddressError() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
@@ -368,7 +368,7 @@ func (m *membership) sendReachabilityQueries(t time.Time) {
 				if v != nil && v.Self >= 0 && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0 {
 					// The peer belongs to this cluster but is not in the local member list. Ask it for a newer
 					// epoch, because all the listed members may have been replaced.
-					m.enqueuePeerEpoch(addr, v.Number+1)
+					m.notifyLoopOfPeerEpoch(addr, v.Number+1)
 				}
 			}
 		case v == nil || !slices.ContainsFunc(v.Nodes, func(n Node) bool { return n.Addr == addr }):
@@ -392,7 +392,7 @@ func (m *membership) answerReachabilityQuery(r *transport.Request) {
 	}
 	// The code below may open a connection to the sender. Tell the membership loop about the address, so that it
 	// closes the connection once it is idle. The sender's epoch is unknown, so pass 0.
-	m.enqueuePeerEpoch(r.From.Addr, 0)
+	m.notifyLoopOfPeerEpoch(r.From.Addr, 0)
 	p := m.cluster.mux.Peer(r.From.Addr)
 	id := p.Remote()
 	err := p.Err()

@@ -49,7 +49,7 @@ type ballot struct {
 	view      *cluster.View
 	targets   []cluster.Target
 	need      replica.Need
-	targetBuf targetBuffer
+	targetBuf smallTargetArray
 }
 
 // runPaxosPrepare asks a majority of the owners to promise the Paxos ballot. After success, the caller must call
@@ -77,7 +77,7 @@ func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *QuorumF
 	set, err := out.Set()
 	promised := out.Verdict == replica.Done && err == nil && !out.possiblyPurged
 	if promised {
-		holders := copiesRequiredForRead(b.targets, Quorum, b.need, out.olderThanGCHorizon)
+		holders := readRepairQuorum(b.targets, Quorum, b.need, out.olderThanGCHorizon)
 		found := paxos.PrepareResult{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isRecordCommitted(b.targets, holders, &out)}
 		if invariants.Enabled {
 			c.assertPrepareFoundChosenRecord(b.Key, &found)
@@ -100,17 +100,17 @@ func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *QuorumF
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
 		err = c.awaitRetryAfterPaxosFailure(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
-	return paxos.PrepareResult{}, c.failOrRequestRetry(ctx, f, deadline, err)
+	return paxos.PrepareResult{}, c.finalOrRetryableError(ctx, f, deadline, err)
 }
 
-// mergeMinorityWrites reads the key from all live owners, and merges their records into the record that a Paxos
+// mergeWritesMissedByPrepare reads the key from all live owners, and merges their records into the record that a Paxos
 // prepare found. A prepare hears from only a majority, so it can miss a newer write on the remaining owners.
 // Proposing the prepare's record unchanged would overwrite that write (rule: low-seal).
 //
 // For example, if the record has timestamp 10 and the ballot is 20, a missed write at 15 would be overwritten. The
 // read is skipped if the record and the ballot are very close in time, because a write is unlikely to fall between
 // them.
-func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
+func (c *Coordinator) mergeWritesMissedByPrepare(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
 	if gap < hedgePrepareAfter || len(live) <= replica.Majority(len(b.targets)) {
@@ -130,7 +130,7 @@ func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found 
 // chooseAcceptors finds the owners of the key, and fails if fewer than a majority are up.
 func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *QuorumFailure, deadline time.Time) (err error) {
 	if f.Unknown {
-		b.view, err = c.cluster.ViewForRunningCall()
+		b.view, err = c.cluster.ViewIfReadyOrLeaving()
 	} else {
 		b.view, err = c.ViewForRead(ctx, Quorum, deadline)
 	}
@@ -172,9 +172,9 @@ func (c *Coordinator) awaitRetryAfterPaxosFailure(
 	return QuorumFailureCause(ctx, v)
 }
 
-// failOrRequestRetry returns the call's final error if err is set or the deadline has passed. Otherwise it returns
+// finalOrRetryableError returns the call's final error if err is set or the deadline has passed. Otherwise it returns
 // errPreempted, which asks for a retry.
-func (c *Coordinator) failOrRequestRetry(ctx context.Context, f *QuorumFailure, deadline time.Time, err error) error {
+func (c *Coordinator) finalOrRetryableError(ctx context.Context, f *QuorumFailure, deadline time.Time, err error) error {
 	if err == nil && !hasTimeLeft(ctx, deadline) {
 		f.Cause = errPreempted
 		err = QuorumFailureCause(ctx, replica.Pending)
@@ -188,13 +188,13 @@ func (c *Coordinator) failOrRequestRetry(ctx context.Context, f *QuorumFailure, 
 // releaseBallot tells the owners that no Paxos accept will follow for b, so that they can drop their promises. It
 // does not wait for their replies.
 func (c *Coordinator) releaseBallot(b *ballot) {
-	q := replica.Request{Epoch: b.view.Number, Stamp: c.store.Clock.Now(), Key: unsafeKeyBytes(b.Key)}
+	q := replica.Request{Epoch: b.view.Number, Stamp: c.store.Clock.TimestampForMessage(), Key: unsafeKeyBytes(b.Key)}
 	for _, t := range b.targets {
 		if t.Local() {
 			c.owner.WithdrawPaxosPrepare(&b.Prepare)
 		} else if !t.Down {
 			q.To = t.UID
-			_ = c.cluster.Send(t.Node, paxos.OpRelease, b.Append(q.AppendRead(nil)), nil,
+			_ = c.cluster.Send(t.Node, paxos.OpRelease, b.AppendToReadRequest(q.AppendRead(nil)), nil,
 				run.Now().Add(c.life.MaxRequest), func(cluster.Answer) {})
 		}
 	}
@@ -216,7 +216,7 @@ func (c *Coordinator) runPaxosAccept(ctx context.Context, b *ballot, set vclock.
 	out := call.send(ctx, b.view, &q, b.targets, b.need, f, deadline)
 	if out.Verdict == replica.Done {
 		if invariants.Enabled {
-			c.recordChosenForAssertions(b, set)
+			c.trackChosenValueForAssertions(b, set)
 		}
 		return nil
 	}

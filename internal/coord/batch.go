@@ -144,7 +144,7 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 		return err
 	}
 	if b.usesLowestBallot && !b.found.Chosen {
-		p.coord.mergeMinorityWrites(p.ctx, &b.ballot, &b.found, p.deadline)
+		p.coord.mergeWritesMissedByPrepare(p.ctx, &b.ballot, &b.found, p.deadline)
 	}
 	b.uncancellable = q.hadCancelledBatch
 	b.began = run.Now()
@@ -233,7 +233,7 @@ func (b *paxosBatch) nextCallLocked() *strongCall {
 func (c *strongCall) chooseWriteAndAddToBatch(b *paxosBatch) error {
 	b.next++
 	b.pending.AssignNextCallTimestamp(len(b.calls) - b.next)
-	d, err := c.decideUnlessAlreadyApplied(b)
+	d, err := c.chooseWriteUnlessApplied(b)
 	addsValue := d.write != nil && !d.write.Tombstone
 	if err == nil && b.view.AnyFull && addsValue && !c.proposal.HasSentWrite() {
 		err = c.coord.checkFreeSpace(b.targets, b.need, &c.failure)
@@ -242,7 +242,7 @@ func (c *strongCall) chooseWriteAndAddToBatch(b *paxosBatch) error {
 	case err != nil:
 		return err
 	case c.ctx.Err() != nil || run.Since(c.deadline) > 0:
-		return c.failure.ErrorWithCause(cmp.Or(run.ContextErr(c.ctx), errs.Timeout))
+		return c.failure.ErrorWithCause(cmp.Or(run.TranslateContextErr(c.ctx), errs.Timeout))
 	case c.queue == nil:
 		// The Update function ran too long, and the other calls have continued without this call.
 		return nil

@@ -29,23 +29,23 @@ type quorumCall struct {
 	ownerReconnected bool
 }
 
-// wakeIfOwnerReconnectedLocked stops waiting for a quorum if a previously unreachable owner has reconnected. The
+// endWaitIfOwnerIsBackLocked stops waiting for a quorum if a previously unreachable owner has reconnected. The
 // call can then retry with that owner, rather than wait for others that may hang. It does nothing until the hedge
 // delay has passed since the call's start.
-func (c *quorumCall) wakeIfOwnerReconnectedLocked(answers []OwnerReplyOutcome, start, now time.Time) {
+func (c *quorumCall) endWaitIfOwnerIsBackLocked(answers []OwnerReplyOutcome, start, now time.Time) {
 	for i, a := range answers {
 		t := &c.targets[i]
 		wasAway := (t.Down && a.Err == errs.Down) || a.Err == errs.Disconnected
 		isBack := wasAway && t.StandIn == nil && !t.Local() && !t.OffLimits && t.Peer.Up()
 		if isBack && now.Sub(start) > hedgeDelay(c.targets) {
 			c.ownerReconnected = true
-			c.wakeLocked()
+			c.endWaitLocked()
 		}
 	}
 }
 
-// wakeLocked ends the coordinator's wait. It never blocks.
-func (c *quorumCall) wakeLocked() {
+// endWaitLocked ends the coordinator's wait. It never blocks.
+func (c *quorumCall) endWaitLocked() {
 	if c.waiting {
 		c.waiting = false
 		c.coord.cluster.BeginSendBatch()
@@ -66,7 +66,7 @@ func (c *quorumCall) awaitDecisionAndLock(done <-chan struct{}) {
 		c.mu.Lock()
 	case <-done:
 		c.mu.Lock()
-		c.wakeLocked()
+		c.endWaitLocked()
 		<-c.decided // drain the channel for the next use
 	}
 }
@@ -99,10 +99,10 @@ func (c *Coordinator) runWatchdog() {
 		for _, w := range writes {
 			w.mu.Lock()
 			if now.After(w.deadline) {
-				w.wakeLocked()
+				w.endWaitLocked()
 			}
 			if w.waiting && w.tally.Verdict() == replica.Pending {
-				w.wakeIfOwnerReconnectedLocked(w.tally.answers, w.tally.start, now)
+				w.endWaitIfOwnerIsBackLocked(w.tally.answers, w.tally.start, now)
 			}
 			w.mu.Unlock()
 		}

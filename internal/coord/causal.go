@@ -242,7 +242,7 @@ func (w *Write) needsMajority(v *cluster.View) bool {
 func (c *Coordinator) replicateCausalRecord(
 	ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *QuorumFailure, deadline time.Time,
 ) (ownersHold replica.Record, err error) {
-	var targetBuf targetBuffer
+	var targetBuf smallTargetArray
 	for localContested := call.localContested; call != nil; call = c.writes.Get(ring.Token(f.Key)) {
 		targets, need, err := chooseTargets(v, v.Partition(q.Key), f, targetBuf[:0])
 		if err != nil {
@@ -319,7 +319,7 @@ func (c *Coordinator) applyCausalWriteLocally(
 		Origin:  store.Local,
 		Source:  replica.Exchanged,
 	}
-	local.Precondition = func(p int) bool { return c.isAttemptStillValid(v, p, &step) }
+	local.Precondition = func(p int) bool { return c.isAttemptStillSafeToStore(v, p, &step) }
 	local.Done = func(err error) {
 		// Unlock the key only now that the write has completed, even if the caller gave up earlier.
 		unlock()
@@ -345,9 +345,9 @@ func (c *Coordinator) applyCausalWriteLocally(
 	}
 }
 
-// isAttemptStillValid reports whether the tombstone GC horizon, this node's actor ID and the epoch are unchanged
+// isAttemptStillSafeToStore reports whether the tombstone GC horizon, this node's actor ID and the epoch are unchanged
 // since the attempt read the key. If GC has advanced, the values that it read may have been deleted and purged.
-func (c *Coordinator) isAttemptStillValid(v *cluster.View, partition int, attempt *causalAttempt) bool {
+func (c *Coordinator) isAttemptStillSafeToStore(v *cluster.View, partition int, attempt *causalAttempt) bool {
 	h := c.store.Horizons.ForPartition(partition)
 	late := (attempt.dot.Stamp <= h.Promised || h.Recorded != attempt.horizon) && defences.Late
 	takeOverLapsed := attempt.absorbedRetiredActors && h.Promised != attempt.horizon
@@ -389,7 +389,7 @@ func (c *Coordinator) buildCausalRecord(
 	now := c.cluster.AgreedNowForExpiry()
 	seen := w.Seen
 	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.IsExpired(s, now) }
-	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutCopiesOfSeenValues(set, seen).Siblings, unseen) {
+	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutReproposalsOfSeenValues(set, seen).Siblings, unseen) {
 		return step, &ConflictError{Key: w.Key, Held: replica.FromSet(set)}
 	}
 	step.dot, err = c.newCausalDot(ctx, max(w.above.Stamp, seen.Max().Stamp, set.Max().Stamp), deadline)
@@ -471,7 +471,7 @@ func (c *Coordinator) causalWriteNeedsPaxos(key string, attempt *causalAttempt, 
 	}
 	theirs, _ := ownersRecord.Set() // Both records were decoded successfully before.
 	own, _ := attempt.record.Set()
-	if paxos.HasCausalWriteMissedBallot(own, theirs) {
+	if paxos.IsCausalWriteUnawareOfBallot(own, theirs) {
 		return true
 	}
 	hidden := attempt.dot.Less(theirs.Floor)
@@ -518,11 +518,11 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 		}
 		// touched is set if a concurrent Touch (a change of TTL) has stored a new copy of a value that this write
 		// should replace. The write must then be retried.
-		touched := len(paxos.WithoutCopiesOfSeenValues(f.Set, w.Seen).Siblings) < len(f.Siblings)
-		if !touched && f.MayHaveReadCausalWrite(step.dot) {
+		touched := len(paxos.WithoutReproposalsOfSeenValues(f.Set, w.Seen).Siblings) < len(f.Siblings)
+		if !touched && f.PaxosMayHaveReadCausalWrite(step.dot) {
 			return strongCallIntent{}, call.failure.ErrorWithCause(errOutcomeUnknown)
 		}
-		mustRetry = !f.OriginatesFromWrite(step.dot) || touched
+		mustRetry = !f.ValueOriginatesFromWrite(step.dot) || touched
 		return strongCallIntent{}, nil
 	}
 	out, err := call.run()

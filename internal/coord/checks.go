@@ -22,16 +22,16 @@ type clusterScopedKey struct {
 
 // These types are keys in the ghost state, a global map that simulations keep for assertions.
 type (
-	// A sentAcceptKey names the ghost state entry which records that a ballot has sent its Paxos accept request.
-	sentAcceptKey struct {
+	// A sentAcceptMapKey names the ghost state entry which records that a ballot has sent its Paxos accept request.
+	sentAcceptMapKey struct {
 		clusterScopedKey
 		ballot uint64
 	}
-	// A lastChosenBallotKey names the ghost state entry that holds the highest Paxos ballot chosen for a key.
-	lastChosenBallotKey clusterScopedKey
-	// A writeReadByPaxosKey identifies a last-writer-wins write that a committed Paxos update has read. Assertions
+	// A lastChosenBallotMapKey names the ghost state entry that holds the highest Paxos ballot chosen for a key.
+	lastChosenBallotMapKey clusterScopedKey
+	// A parentWriteMapKey identifies a last-writer-wins write that a committed Paxos update has read. Assertions
 	// use it as a map key.
-	writeReadByPaxosKey struct {
+	parentWriteMapKey struct {
 		clusterScopedKey
 		write vclock.Dot
 	}
@@ -43,23 +43,23 @@ func (c *Coordinator) scopeKeyToCluster(key string) clusterScopedKey {
 
 // assertOneRecordPerBallot asserts that no node has already sent a record under the Paxos ballot (invariant I6).
 func (c *Coordinator) assertOneRecordPerBallot(b *ballot) {
-	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		_, again := ghost.LoadOrStore(sentAcceptKey{c.scopeKeyToCluster(b.Key), b.Ballot}, nil)
+	if ghost := invariants.CurrentSimulationFacts(); ghost != nil {
+		_, again := ghost.LoadOrStore(sentAcceptMapKey{c.scopeKeyToCluster(b.Key), b.Ballot}, nil)
 		invariants.Check(!again, "prepare", "a second record of %q goes out under the ballot %d", b.Key, b.Ballot)
 	}
 }
 
-// recordChosenForAssertions notes in the simulation's global state that Paxos has chosen set under ballot b.
-func (c *Coordinator) recordChosenForAssertions(b *ballot, set vclock.Set) {
-	ghost := invariants.CurrentGhostState()
+// trackChosenValueForAssertions notes in the simulation's global state that Paxos has chosen set under ballot b.
+func (c *Coordinator) trackChosenValueForAssertions(b *ballot, set vclock.Set) {
+	ghost := invariants.CurrentSimulationFacts()
 	if ghost == nil {
 		return
 	}
 	key := c.scopeKeyToCluster(b.Key)
 	record := replica.FromSet(set)
-	ghost.RecordFact(writeReadByPaxosKey{key, paxos.ParentWriteID(&record)})
-	if last, ok := ghost.Load(lastChosenBallotKey(key)); !ok || last.(uint64) < b.Ballot {
-		ghost.Store(lastChosenBallotKey(key), b.Ballot)
+	ghost.RecordFact(parentWriteMapKey{key, paxos.ParentWriteID(&record)})
+	if last, ok := ghost.Load(lastChosenBallotMapKey(key)); !ok || last.(uint64) < b.Ballot {
+		ghost.Store(lastChosenBallotMapKey(key), b.Ballot)
 	}
 }
 
@@ -67,11 +67,11 @@ func (c *Coordinator) recordChosenForAssertions(b *ballot, set vclock.Set) {
 // chosen under a lower ballot, or its successor (invariant I11). It is skipped under an asynchronous sync policy,
 // where a crash may lose the record.
 func (c *Coordinator) assertPrepareFoundChosenRecord(key string, found *paxos.PrepareResult) {
-	ghost := invariants.CurrentGhostState()
-	if ghost == nil || c.store.SyncsAsynchronously() {
+	ghost := invariants.CurrentSimulationFacts()
+	if ghost == nil || c.store.AcksWritesBeforeSync() {
 		return
 	}
-	kept, _ := ghost.Load(lastChosenBallotKey(c.scopeKeyToCluster(key)))
+	kept, _ := ghost.Load(lastChosenBallotMapKey(c.scopeKeyToCluster(key)))
 	chosen, _ := kept.(uint64)
 	if found.Horizon < chosen && chosen < found.Ballot {
 		invariants.Check(found.Contains(paxos.WriteIDForBallot(chosen)), "prepare", "the ballot %d of %q finds %v, although %d was chosen",
@@ -83,10 +83,10 @@ func (c *Coordinator) assertPrepareFoundChosenRecord(key string, found *paxos.Pr
 // retried with a new timestamp. Otherwise the retry would apply w twice. Only writes at consistency level Quorum
 // are checked.
 func (c *Coordinator) assertNoChosenValueDerivesFrom(w *Write, newer vclock.Dot) {
-	ghost := invariants.CurrentGhostState()
+	ghost := invariants.CurrentSimulationFacts()
 	atMajority := w.Level == Quorum && !w.newQuorumFailure().sloppy
 	if ghost != nil && atMajority && newer.Strong() {
-		used := ghost.HasFact(writeReadByPaxosKey{c.scopeKeyToCluster(w.Key), w.sent.Dot})
+		used := ghost.HasFact(parentWriteMapKey{c.scopeKeyToCluster(w.Key), w.sent.Dot})
 		invariants.Check(!used, "plain-once", "the write %v of %q is made again, although a chosen value was built on it",
 			w.sent.Dot, w.Key)
 	}
@@ -104,7 +104,7 @@ func (c *strongCall) assertEarlierAttemptsNotApplied(found *paxos.PrepareResult)
 
 // assertNoAbandonedWritesLocked asserts that the batch contains no write whose caller was already told that it was not
 // applied.
-func (b *paxosBatch) assertNoAbandonedWritesLocked(q *keyQueue) {
+func (b *paxosBatch) assertNoAbandonedWritesLocked(q *strongCallQueue) {
 	waiting := 0
 	for _, call := range q.calls {
 		if call.decidedIn == b && call.out.wrote != nil {
@@ -124,8 +124,8 @@ func (c *strongCall) assertWriteWasChosen(record vclock.Set) {
 	}
 }
 
-// assertWriteIsFromLastCallback asserts that an Update's successful write came from the last run of its function.
-func (u *strongUpdate) assertWriteIsFromLastCallback(wrote *vclock.Set) {
+// assertWriteIsFromLastFuncRun asserts that an Update's successful write came from the last run of its function.
+func (u *strongUpdate) assertWriteIsFromLastFuncRun(wrote *vclock.Set) {
 	if slices.Contains(u.earlierWrites, wrote) {
 		invariants.Check(false, "last-run", "an update of %q ends with the write of an earlier run", u.failure.Key)
 	}

@@ -14,7 +14,7 @@ import (
 // accept the resulting record, or withdraws the ballot if there is nothing to send.
 func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *paxosBatch) error {
 	q := p.queue
-	record, step := p.chooseRecordAndAction(b)
+	record, step := p.decideNextBatchAction(b)
 	failure := *p.failure
 	// failure.Unknown means that an owner may have stored a write. Clear it, so that it describes only this
 	// attempt.
@@ -65,11 +65,11 @@ func (p *paxosPhaseRunner) sendPaxosAccept(b *paxosBatch, record vclock.Set, f *
 	return err
 }
 
-// chooseRecordAndAction returns the batch's next step, and the record that the key holds if the step succeeds.
+// decideNextBatchAction returns the batch's next step, and the record that the key holds if the step succeeds.
 //
 // If the step is to send the batch's writes, they are marked as sent under the same lock as the decision. So a call
 // that gives up concurrently either cancels the batch in time, or learns that its write was sent.
-func (p *paxosPhaseRunner) chooseRecordAndAction(b *paxosBatch) (record vclock.Set, step paxos.BatchAction) {
+func (p *paxosPhaseRunner) decideNextBatchAction(b *paxosBatch) (record vclock.Set, step paxos.BatchAction) {
 	if b.replace != nil {
 		b.found.SetValuesToPropose(*b.replace)
 	}
@@ -80,7 +80,7 @@ func (p *paxosPhaseRunner) chooseRecordAndAction(b *paxosBatch) (record vclock.S
 	found := b.found
 	p.shard().Lock()
 	defer p.shard().Unlock()
-	step = b.factsForNextActionLocked(q).NextAction()
+	step = b.summarizeLocked(q).NextAction()
 	q.adjustNextBallot(b, step)
 	switch step {
 	case paxos.BatchAnswer:
@@ -100,15 +100,15 @@ func (p *paxosPhaseRunner) chooseRecordAndAction(b *paxosBatch) (record vclock.S
 	return record, step
 }
 
-// factsForNextActionLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
-func (b *paxosBatch) factsForNextActionLocked(q *keyQueue) paxos.BatchSummary {
+// summarizeLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
+func (b *paxosBatch) summarizeLocked(q *strongCallQueue) paxos.BatchSummary {
 	now := run.Now()
 	facts := paxos.BatchSummary{
 		HasWrites:            b.pending.HasWrite(),
 		IsLowBallot:          b.usesLowestBallot,
 		LeaseExpired:         now.Sub(b.began) > b.Lease,
 		CanSkipAccept:        !b.expire && b.replace == nil,
-		HasTimestampsForNoOp: b.found.HasEnoughTimestampsToRepropose(),
+		HasTimestampsForNoOp: b.found.IsBallotHighEnoughToRepropose(),
 		MustDeleteExpired:    b.expire,
 	}
 	var outcomeUnknown, someLate, someAwait bool
@@ -138,7 +138,7 @@ func (b *paxosBatch) factsForNextActionLocked(q *keyQueue) paxos.BatchSummary {
 // its earlier attempt took effect. The value keeps only one receipt per node, so this batch may overwrite it
 // (rule: receipts). The call must then report an unknown outcome instead of writing twice
 // (TestCallThatSitsOutABatchLosesItsReceipt).
-func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
+func (b *paxosBatch) markWritesSentLocked(q *strongCallQueue) {
 	b.sent = true
 	for _, call := range q.calls {
 		switch {
@@ -161,7 +161,7 @@ func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 //  3. Owners B and C choose ballot 20, which has seen neither value and overwrites the value of ballot 10.
 //     The acknowledged write is lost.
 func (b *paxosBatch) buildRecordForAccept(record vclock.Set) vclock.Set {
-	whole := b.found.AddBackCausalSiblings(record)
+	whole := b.found.KeepReplacedCausalSiblings(record)
 	if len(whole.Siblings) > len(record.Siblings) && len(replica.FromSet(whole).Value) > store.MaxRecordBytes {
 		return record
 	}
@@ -183,7 +183,7 @@ func (p *paxosPhaseRunner) removeReplacedSiblings(b *paxosBatch, record vclock.S
 // If a newer put reached a majority first, nobody has read the calls' writes, so the calls may safely run again
 // (TestSimOvertakenUpdateRunsAgain). The calls must be told so now. They could not find out during a retry, because
 // the put erases the stored value's list of applied Paxos writes.
-func (b *paxosBatch) recordFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
+func (b *paxosBatch) recordFailedAcceptLocked(q *strongCallQueue, mayBeStored bool) {
 	// If a newer put reached a majority first, the batch's writes were never visible. That holds only if the key
 	// was empty or had a last-writer-wins value. A key with causal writes may keep the batch's value as a readable
 	// sibling (TestOvertakenWriteIsLostOnlyOnAPlainValue).
@@ -202,7 +202,7 @@ func (b *paxosBatch) recordFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 
 // deliverResultsLocked gives the calls of b their results and wakes them, after Paxos has chosen record. Each call then
 // removes itself from the queue. The next batch starts only when all have done so.
-func (b *paxosBatch) deliverResultsLocked(q *keyQueue, record vclock.Set) {
+func (b *paxosBatch) deliverResultsLocked(q *strongCallQueue, record vclock.Set) {
 	active := q.active
 	for _, call := range b.calls {
 		if call.queue != q || call.decidedIn != b {

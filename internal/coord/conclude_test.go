@@ -17,7 +17,7 @@ import (
 const ownNode = 7
 
 // sendWrite has one of the calls of a queue write on what a ballot has found, and gives the batch when it is sent.
-func sendWrite(q *keyQueue, c *strongCall, ballot uint64, found vclock.Set) *paxosBatch {
+func sendWrite(q *strongCallQueue, c *strongCall, ballot uint64, found vclock.Set) *paxosBatch {
 	b := &paxosBatch{calls: []*strongCall{c}, found: paxos.PrepareResult{Ballot: ballot, Set: found}}
 	b.Ballot, b.pending = ballot, paxos.NewBatchRecordBuilder(b.found, ownNode, 0)
 	c.decidedIn, c.out.wrote = b, b.addPendingWrite(paxos.ProposedValue{})
@@ -25,8 +25,8 @@ func sendWrite(q *keyQueue, c *strongCall, ballot uint64, found vclock.Set) *pax
 	return b
 }
 
-func queueOf(calls int) *keyQueue {
-	q := new(keyQueue)
+func queueOf(calls int) *strongCallQueue {
+	q := new(strongCallQueue)
 	for range calls {
 		q.calls = append(q.calls, &strongCall{queue: q, proposal: paxos.Proposal{Node: ownNode}})
 	}
@@ -73,7 +73,7 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 }
 
 // openBatch gives a queue whose calls all share a ballot that is promised. The first one has the turn, and each decides so.
-func openBatch(decisions ...func() error) *keyQueue {
+func openBatch(decisions ...func() error) *strongCallQueue {
 	coordinator, q := new(Coordinator), queueOf(len(decisions))
 	for i, c := range q.calls {
 		c.coord, c.turn = coordinator, run.NewSignal()
@@ -115,7 +115,7 @@ func TestRefusalEndsOnlyItsOwnCall(t *testing.T) {
 
 // TestCallStaysWhileAnotherDecidesForIt: the decision reads the value that the caller has given, who may change it after the call.
 func TestCallStaysWhileAnotherDecidesForIt(t *testing.T) {
-	var q *keyQueue
+	var q *strongCallQueue
 	q = openBatch(agrees, func() error {
 		mayLeave := q.calls[1].leaveMu.TryLock()
 		require.False(t, mayLeave)

@@ -162,7 +162,7 @@ func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 	switch {
 	case w.Touch && len(alive) == 0:
 		return errs.NotFound
-	case w.Touch && len(alive) > 1 && !isMergeable(alive),
+	case w.Touch && len(alive) > 1 && !areCRDTsOfSameKind(alive),
 		w.IfAbsent && len(alive) > 0,
 		w.IfUnchanged && !isCurrentVersion(w.Seen, set, alive):
 		return errs.Conflict
@@ -232,8 +232,8 @@ func decideToWriteNoValue(set vclock.Set, now time.Time, callerErr error) strong
 	return strongCallIntent{answer: callerErr, expire: siblings.AllExpired(set, now)}
 }
 
-// isMergeable reports whether the values are counters, sets or maps of one kind.
-func isMergeable(alive []vclock.Sibling) bool {
+// areCRDTsOfSameKind reports whether the values are counters, sets or maps of one kind.
+func areCRDTsOfSameKind(alive []vclock.Sibling) bool {
 	state, err := siblings.MergeCRDTs(alive)
 	return err == nil && state.Kind() != 0
 }
@@ -241,5 +241,5 @@ func isMergeable(alive []vclock.Sibling) bool {
 // needsCausalMerge reports whether the current or next value is a counter, set or map. Such a value must be written
 // as causal, so that concurrent changes at low consistency levels merge with it instead of being overwritten.
 func needsCausalMerge(set vclock.Set, alive []vclock.Sibling, newValue []byte) bool {
-	return crdt.Encoded(newValue) || (!set.IsPlain() && isMergeable(alive))
+	return crdt.Encoded(newValue) || (!set.IsPlain() && areCRDTsOfSameKind(alive))
 }

@@ -81,7 +81,7 @@ type Coordinator struct {
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
 	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
 	for i := range c.queues {
-		c.queues[i].byKey = map[string]*keyQueue{}
+		c.queues[i].byKey = map[string]*strongCallQueue{}
 	}
 	c.writes = run.NewPool(MaxInFlight, c.newWriteCall)
 	c.reads = run.NewPool(MaxInFlight, c.newReadCall)
@@ -109,7 +109,7 @@ func (c *Coordinator) beginCall(ctx context.Context) (*cluster.View, time.Time, 
 	if err != nil {
 		return nil, deadline, err
 	}
-	v, err := c.cluster.ServingView()
+	v, err := c.cluster.ViewIfReady()
 	return v, deadline, err
 }
 
@@ -118,7 +118,7 @@ func (c *Coordinator) awaitViewAtEpoch(ctx context.Context, epoch uint64, deadli
 	if err := c.cluster.AwaitEpochUnlessClosing(ctx, epoch, deadline); err != nil {
 		return nil, err
 	}
-	return c.cluster.ViewForRunningCall()
+	return c.cluster.ViewIfReadyOrLeaving()
 }
 
 // hasTimeLeft reports whether a call may go on: its context has not ended, and its deadline has not come.

@@ -21,7 +21,7 @@ func TestDeleteOfExpiredCounterShowsNoOlderValue(t *testing.T) {
 		Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.WriteIDForBallot(first.Ballot))
 	require.NoError(t, err)
 	value := paxos.ProposedValue{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
-	untrimmed := first.AddBackCausalSiblings(new(paxos.Proposal).BuildRecordAndMarkSent(&first, value))
+	untrimmed := first.KeepReplacedCausalSiblings(new(paxos.Proposal).BuildRecordAndMarkSent(&first, value))
 
 	second := paxos.PrepareResult{Ballot: paxos.BallotAbove(first.Ballot, 1), Set: untrimmed}
 	d := decideToDeleteIfExpired(&second, time.UnixMilli(2000))
@@ -30,7 +30,7 @@ func TestDeleteOfExpiredCounterShowsNoOlderValue(t *testing.T) {
 	if d.write != nil {
 		record = new(paxos.Proposal).BuildRecordAndMarkSent(&second, *d.write)
 	}
-	stored := vclock.Join(untrimmed, second.AddBackCausalSiblings(record))
+	stored := vclock.Join(untrimmed, second.KeepReplacedCausalSiblings(record))
 	require.Empty(t, siblings.LiveValues(stored, time.UnixMilli(1)), "not even a slow clock finds the counter or the number")
 }
 

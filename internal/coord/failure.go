@@ -178,7 +178,7 @@ func QuorumFailureCause(ctx context.Context, v replica.Verdict) error {
 	case v == replica.Impossible:
 		return errs.Partial
 	case ctx.Err() != nil:
-		return run.ContextErr(ctx)
+		return run.TranslateContextErr(ctx)
 	}
 	return errs.Timeout
 }

@@ -18,10 +18,10 @@ import (
 // the read commits the write through Paxos. Owners with full disks accept that proposal, but store it in the space
 // reserved for deletes (rule: refused-write-back).
 
-// A refusedReadRepair is the state of a read that could not copy a key's latest record to the stale owners, usually
+// A refusedReadRepairState is the state of a read that could not copy a key's latest record to the stale owners, usually
 // because their disks are full. The read must not return a record that has not reached a quorum. It therefore
 // retries with only the other owners, which may agree on an older record.
-type refusedReadRepair struct {
+type refusedReadRepairState struct {
 	// holders lists the owners that have the record which read repair failed to copy. The read's next attempt skips
 	// them, in the hope that the other owners agree and need no repair.
 	holders ownerUIDs
@@ -33,7 +33,7 @@ type refusedReadRepair struct {
 // trySkipOwnersWithNewestRecord is called when read repair has failed to copy a record. It makes the next read attempt skip the
 // owners that hold the record, and reports whether such an attempt is possible. The skipping is safe: if a quorum
 // has stored the record, any other quorum will find it too.
-func (l *refusedReadRepair) trySkipOwnersWithNewestRecord(targets []cluster.Target, need replica.Need, holderMask uint64) (canRetry bool) {
+func (l *refusedReadRepairState) trySkipOwnersWithNewestRecord(targets []cluster.Target, need replica.Need, holderMask uint64) (canRetry bool) {
 	known := maskOfUIDs(targets, l.holders)
 	l.holders = uidsOf(targets, known|holderMask)
 	someAreNew := holderMask&^known != 0
@@ -44,17 +44,17 @@ func (l *refusedReadRepair) trySkipOwnersWithNewestRecord(targets []cluster.Targ
 	return false
 }
 
-// A retryWithoutFullDisks lets a read retry once without the owners whose disks are full. Those owners reject
+// A fullDiskSkipState lets a read retry once without the owners whose disks are full. Those owners reject
 // writes and so become stale, while the others usually agree. Asking only the others avoids a read repair and its
 // disk sync.
-type retryWithoutFullDisks struct {
+type fullDiskSkipState struct {
 	full  ownerUIDs // the owners with full disks that the read's next attempt skips, or nil
 	taken bool
 }
 
-// trySkipFullOwners makes the read's next attempt skip the owners with full disks, and reports whether it did.
+// trySkipOwnersWithFullDisks makes the read's next attempt skip the owners with full disks, and reports whether it did.
 // It does so only if a full owner is stale and the remaining owners can form a quorum.
-func (d *retryWithoutFullDisks) trySkipFullOwners(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
+func (d *fullDiskSkipState) trySkipOwnersWithFullDisks(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
 	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
 	if d.taken || full&^holderMask == 0 || !need.Possible(full|unresponsiveTargetMask(targets, need), len(targets)) {
 		return false
@@ -64,9 +64,9 @@ func (d *retryWithoutFullDisks) trySkipFullOwners(targets []cluster.Target, need
 	return true
 }
 
-// stopSkippingFullOwners must be called after each read attempt, so that owners with full disks are skipped for
+// stopSkipping must be called after each read attempt, so that owners with full disks are skipped for
 // only one attempt. It reports whether the attempt that just ended skipped them.
-func (d *retryWithoutFullDisks) stopSkippingFullOwners() (wereSkipped bool) {
+func (d *fullDiskSkipState) stopSkipping() (wereSkipped bool) {
 	was := d.full != nil
 	d.full = nil
 	return was
@@ -156,8 +156,8 @@ func requireAllLiveTargets(need replica.Need, targets []cluster.Target) replica.
 	return replica.Need{Groups: append(groups, replica.Group{Of: up, Count: bits.OnesCount64(up)})}
 }
 
-// isRecordSubsumedBySet reports whether merging record into set would leave set unchanged.
-func isRecordSubsumedBySet(set vclock.Set, record replica.Record) bool {
+// siblingsSubsumeRecord reports whether merging record into set would leave set unchanged.
+func siblingsSubsumeRecord(set vclock.Set, record replica.Record) bool {
 	other, err := record.Set()
 	return err == nil && vclock.Join(set, other).Equal(set)
 }

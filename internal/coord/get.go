@@ -145,8 +145,8 @@ type readRetryState struct {
 	overwritten     int // number of attempts that were retried because an owner had a newer write
 	lastOverwritten vclock.Dot
 	search          uncontestedQuorumSearchState
-	unrepairable    refusedReadRepair
-	bypass          retryWithoutFullDisks
+	unrepairable    refusedReadRepairState
+	bypass          fullDiskSkipState
 }
 
 // coordinateRead coordinates a read on this node.
@@ -174,7 +174,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readRetryState, star
 	f := &r.failure
 	var err error
 	r.deadline, err = c.life.CallDeadlineAt(ctx, start)
-	var targetBuf targetBuffer
+	var targetBuf smallTargetArray
 	for attempt := 0; attempt < MaxAttempts+r.polls+r.overwritten; attempt++ {
 		var v *cluster.View
 		waited := attempt > 0 || c.store.JoinFence.IsBlockingRequests()
@@ -262,13 +262,13 @@ func (c *Coordinator) handleReadAttemptResult(
 	ctx context.Context, r *readRetryState, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult,
 ) (readStep, error) {
 	f := &r.failure
-	wasBypass := r.bypass.stopSkippingFullOwners()
+	wasBypass := r.bypass.stopSkipping()
 	if wasBypass && out.Verdict != replica.Done && out.neededMemory == 0 && hasTimeLeft(ctx, r.deadline) {
 		return stepRetry, nil
 	}
 	var holders replica.Need
 	if out.Verdict == replica.Done {
-		holders = copiesRequiredForRead(targets, f.Level, need, out.olderThanGCHorizon || f.stranded)
+		holders = readRepairQuorum(targets, f.Level, need, out.olderThanGCHorizon || f.stranded)
 	}
 	facts, err := c.summarizeReadAttempt(r, targets, need, holders, out)
 	if err != nil {
@@ -277,7 +277,7 @@ func (c *Coordinator) handleReadAttemptResult(
 	step := facts.nextStep()
 	if step == stepAnswer {
 		needsWriteBack := !holders.Met(out.holders) && out.Record.Found()
-		asksOthers := needsWriteBack && r.unrepairable.holders == nil && r.bypass.trySkipFullOwners(targets, need, out.holders)
+		asksOthers := needsWriteBack && r.unrepairable.holders == nil && r.bypass.trySkipOwnersWithFullDisks(targets, need, out.holders)
 		if asksOthers {
 			return stepRetry, nil
 		}
@@ -304,7 +304,7 @@ func (c *Coordinator) handleReadAttemptResult(
 	switch step {
 	case stepFail:
 		if r.unrepairable.holders != nil && hasTimeLeft(ctx, r.deadline) {
-			r.unrepairable = refusedReadRepair{exclusionFailed: true}
+			r.unrepairable = refusedReadRepairState{exclusionFailed: true}
 			return stepRetry, nil
 		}
 		err = QuorumFailureCause(ctx, out.Verdict)
@@ -381,7 +381,7 @@ func (r *readRetryState) pauseBeforeReread(ctx context.Context, stopTryingOtherO
 		r.search = othersNoHelp
 	}
 	if r.polls <= 2 {
-		return run.ContextErr(ctx)
+		return run.TranslateContextErr(ctx)
 	}
 	return run.Pause(ctx, time.Millisecond<<(r.polls-3))
 }
@@ -473,7 +473,7 @@ func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline tim
 	if err := c.store.JoinFence.AwaitUnblocked(ctx, deadline); err != nil {
 		return nil, err
 	}
-	return c.cluster.ServingView()
+	return c.cluster.ViewIfReady()
 }
 
 // CanReadWithoutMajority reports whether a read is allowed even though this node is not ready. That exception
@@ -535,7 +535,7 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		// tombstone GC horizon always pass, because they may have been deleted and purged from the record's
 		// history.
 		purged := vclock.History{Floor: store.HorizonDot(got.horizon)}
-		if s.IsSatisfiedBy(key, vclock.Version{Past: set.History.Join(purged)}) {
+		if s.IsVersionFreshEnough(key, vclock.Version{Past: set.History.Join(purged)}) {
 			session.MarkRecordSeen(ctx, key, got.Record)
 			return got, nil
 		}

@@ -73,7 +73,7 @@ func planRead(v *cluster.View, partition int, level Level, now time.Time) *readP
 	plan.first = chooseTargetsToAskFirst(targets, need, v.Moving(partition), now)
 	plan.targets = targets
 	plan.need = need
-	plan.holders = copiesRequiredForRead(targets, level, need, false)
+	plan.holders = readRepairQuorum(targets, level, need, false)
 	return plan
 }
 
@@ -114,17 +114,17 @@ func (k *keyReadState) recordAnswer(targetIndex int, rec *replica.Record, hasVal
 	}
 }
 
-// isAnswered reports whether a quorum has answered, and one of its answers includes the value.
-func (k *keyReadState) isAnswered() bool { return k.hasValue && k.need.Met(k.answered) }
+// hasQuorumAndValue reports whether a quorum has answered, and one of its answers includes the value.
+func (k *keyReadState) hasQuorumAndValue() bool { return k.hasValue && k.need.Met(k.answered) }
 
-func (k *keyReadState) isPending() bool {
-	return !k.isAnswered() && k.need.Possible(k.failed, len(k.targets))
+func (k *keyReadState) needsMoreAnswers() bool {
+	return !k.hasQuorumAndValue() && k.need.Possible(k.failed, len(k.targets))
 }
 
 // needsNoRepair reports whether the key's result can be returned without read repair: enough owners have answered,
 // all answers are equal, and any record found has enough copies.
 func (k *keyReadState) needsNoRepair() bool {
-	if k.differ || !k.isAnswered() {
+	if k.differ || !k.hasQuorumAndValue() {
 		return false
 	}
 	return !k.record.Found() || k.holders.Met(k.answered)
@@ -159,10 +159,10 @@ func (g *multiKeyRead) free() {
 	}
 }
 
-// addToNextOwnerBatch arranges to ask one more owner for a key, by adding the key to that owner's request in
+// queueKeyForNextOwner arranges to ask one more owner for a key, by adding the key to that owner's request in
 // batches. If the request is full, the owner is skipped. readIndex is the key's index in g.reads, and capacity is
 // the number of keys to preallocate in a new request.
-func (g *multiKeyRead) addToNextOwnerBatch(readIndex int, batches *ownerBatches, capacity int) {
+func (g *multiKeyRead) queueKeyForNextOwner(readIndex int, batches *ownerBatches, capacity int) {
 	k := &g.reads[readIndex]
 	if s, key := batches.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
 		s.preallocateKeys(capacity)
@@ -202,7 +202,7 @@ func (c *Coordinator) getBatched(
 		useLocalValues = useLocalValues && plan.needsLocalAnswer()
 		g.reads = append(g.reads, keyReadState{readPlan: plan, index: i})
 		for range plan.first {
-			g.addToNextOwnerBatch(len(g.reads)-1, &first, expected)
+			g.queueKeyForNextOwner(len(g.reads)-1, &first, expected)
 		}
 	}
 	for _, s := range first {
@@ -230,10 +230,10 @@ func allNodesOwnEverything(v *cluster.View) bool {
 	return v.Move == nil && len(v.Ring.Owners(0)) == len(v.Ring.Nodes())
 }
 
-// isPending reports whether any read waits for an answer.
-func (g *multiKeyRead) isPending() bool {
+// needsMoreAnswers reports whether any read waits for an answer.
+func (g *multiKeyRead) needsMoreAnswers() bool {
 	for n := range g.reads {
-		if g.reads[n].isPending() {
+		if g.reads[n].needsMoreAnswers() {
 			return true
 		}
 	}
@@ -253,7 +253,7 @@ func (g *multiKeyRead) collectAnswers(ctx context.Context, initialBatches ownerB
 	g.coord.sendOwnerBatches(g.view, replica.OpReadMany, initialBatches, answered, deadline)
 	hedgeAt := run.Now().Add(initialBatches.hedgeDelay())
 	silent := slices.Clone(initialBatches)
-	for outstanding := len(initialBatches); outstanding > 0 && g.isPending(); {
+	for outstanding := len(initialBatches); outstanding > 0 && g.needsMoreAnswers(); {
 		s, err := run.Wait(ctx, run.Earlier(hedgeAt, deadline), answered)
 		if err == nil {
 			outstanding--
@@ -277,8 +277,8 @@ func (g *multiKeyRead) collectAnswers(ctx context.Context, initialBatches ownerB
 		}
 		var spares ownerBatches
 		for n := range g.reads {
-			if k := &g.reads[n]; k.isPending() && k.asked < len(k.targets) {
-				g.addToNextOwnerBatch(n, &spares, 0)
+			if k := &g.reads[n]; k.needsMoreAnswers() && k.asked < len(k.targets) {
+				g.queueKeyForNextOwner(n, &spares, 0)
 			}
 		}
 		g.coord.Counts.SpareReads.Add(uint64(len(spares)))

@@ -90,7 +90,7 @@ func TestJointNeed(t *testing.T) {
 			before, _ := level.requiredAnswers(old)
 			after, _ := level.requiredAnswers(next)
 			for _, op := range []string{OpGet, OpPut} {
-				targets, need, err := chooseJointTargets(&QuorumFailure{Op: op, Level: level}, m.targets(all))
+				targets, need, err := chooseTargetsDuringMove(&QuorumFailure{Op: op, Level: level}, m.targets(all))
 				if possible := m.enough(level, m.old, all) && m.enough(level, m.next, all); possible != (err == nil) {
 					t.Fatalf("%b, %s at %v: %v", m, op, level, err)
 				} else if !possible {
@@ -122,10 +122,10 @@ func TestJointNeed(t *testing.T) {
 func TestJointHolders(t *testing.T) {
 	for _, m := range allMoves() {
 		for _, level := range []Level{Quorum, All, EachQuorum} {
-			targets, need, err := chooseJointTargets(&QuorumFailure{Op: OpGet, Level: level}, m.targets(m.old|m.next))
+			targets, need, err := chooseTargetsDuringMove(&QuorumFailure{Op: OpGet, Level: level}, m.targets(m.old|m.next))
 			require.NoError(t, err)
 			for _, settled := range []bool{false, true} {
-				holders := copiesRequiredForRead(targets, level, need, settled)
+				holders := readRepairQuorum(targets, level, need, settled)
 				for have := range (m.old | m.next) + 1 {
 					if meets(holders, targets, have) != (m.enough(Quorum, m.old, have) && (settled || m.enough(Quorum, m.next, have))) {
 						t.Fatalf("%b at %v, settled %v: %b is judged wrongly", m, level, settled, have)

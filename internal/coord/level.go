@@ -124,10 +124,10 @@ func (c Level) NeedsMajority(owners int) bool {
 // isLocal reports whether the level counts only the owners in this node's data centre.
 func (c Level) isLocal() bool { return c == LocalOne || c == LocalQuorum }
 
-// ignoresForgottenPromises reports whether a read at this consistency level trusts an owner that has lost its Paxos
+// toleratesLostPaxosPromises reports whether a read at this consistency level trusts an owner that has lost its Paxos
 // promises in a crash. That is true of the levels LocalOne and LocalQuorum. Verifying the owner's answer would take
 // a Paxos round, which would make these reads depend on other data centres.
-func (c Level) ignoresForgottenPromises() bool { return c.isLocal() }
+func (c Level) toleratesLostPaxosPromises() bool { return c.isLocal() }
 
 // countsPerDataCentre reports whether this consistency level counts answers per data centre, rather than across the
 // whole cluster.

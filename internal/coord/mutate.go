@@ -82,7 +82,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	skipOtherValues := w.SkipOtherValues
 	call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 		if skipOtherValues {
-			if alive := siblings.LiveValues(f.Set, now); len(alive) > 0 && !isMergeable(alive) {
+			if alive := siblings.LiveValues(f.Set, now); len(alive) > 0 && !areCRDTsOfSameKind(alive) {
 				return strongCallIntent{}, nil
 			}
 		}
@@ -194,7 +194,7 @@ func (c *Coordinator) buildMutationRecord(
 	switch {
 	case err != nil:
 	case step.renewsDot:
-		next, err = assignNewDotToMutation(w, set, now, issue)
+		next, err = buildSiblingWithNewDot(w, set, now, issue)
 	default:
 		next, err = c.buildMutatedSibling(nil, w, set, now, issue)
 	}
@@ -229,13 +229,13 @@ func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included
 // result, if not nil, identifies writers that will never write again, whose entries in a counter can be combined.
 type dotIssuer func(above uint64) (writeID vclock.Dot, isRetired func(vclock.Dot) bool, err error)
 
-// assignNewDotToMutation retries a CRDT mutation by giving it a newer dot (write ID), without applying it again.
+// buildSiblingWithNewDot retries a CRDT mutation by giving it a newer dot (write ID), without applying it again.
 //
 // Suppose that this node has stored the mutation, but another owner has rejected it because of a newer put. The
 // mutation needs a newer dot, or a merge with a state that has seen the put would remove its items. But a second
 // mutation may have built on the stored result and so preserved it. An ordinary retry would then apply the first
 // mutation twice.
-func assignNewDotToMutation(w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
+func buildSiblingWithNewDot(w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.LiveValues(set, now)
 	state, err := siblings.MergeCRDTs(alive)
 	if err != nil {
@@ -349,7 +349,7 @@ func applyToEncodedSet(dst []byte, w *Write, before crdt.EncodedSet, seen vclock
 	if err != nil {
 		return vclock.Sibling{}, errs.FromCRDTError(w.Key, err)
 	}
-	isEmpty := !addsCRDTItem(w.Mutation) && isEmptySet(value[len(dst):], before.Context(), dot)
+	isEmpty := !addsCRDTItem(w.Mutation) && encodesEmptyCRDTSet(value[len(dst):], before.Context(), dot)
 	return vclock.Sibling{Dot: dot, Value: value, Tombstone: isEmpty}, nil
 }
 
@@ -401,9 +401,9 @@ func mergedValueSize(values []vclock.Sibling) int {
 	return len(state.Append(nil))
 }
 
-// isEmptySet reports whether value encodes an empty CRDT set. To avoid decoding, it compares the length with that
+// encodesEmptyCRDTSet reports whether value encodes an empty CRDT set. To avoid decoding, it compares the length with that
 // of an empty set with the same history: previousContext plus mutationID.
-func isEmptySet(value []byte, previousContext vclock.History, mutationID vclock.Dot) bool {
+func encodesEmptyCRDTSet(value []byte, previousContext vclock.History, mutationID vclock.Dot) bool {
 	empty, err := crdt.State{}.See(previousContext).Apply(crdt.Mutation{Kind: crdt.SetKind}, mutationID)
 	return err == nil && len(value) <= len(empty.Append(nil))
 }

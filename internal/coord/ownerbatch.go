@@ -69,7 +69,7 @@ func remoteOwnerSetID(n *cluster.Node, targets []cluster.Target) (sum uint64) {
 
 // hedgeDelay returns how long to wait for the batches' owners before asking others.
 func (ss ownerBatches) hedgeDelay() time.Duration {
-	var targetBuf targetBuffer
+	var targetBuf smallTargetArray
 	targets := targetBuf[:0]
 	for _, s := range ss {
 		targets = append(targets, s.to.Target())
@@ -113,7 +113,7 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, batches o
 		s.request.Records = s.memory.Records
 		s.request.To = s.to.UID
 		s.request.Epoch = v.Number
-		s.request.Stamp = c.store.Clock.Now()
+		s.request.Stamp = c.store.Clock.TimestampForMessage()
 	}
 	for left := slices.Clone(batches); len(left) > 0; {
 		s := left[0]

@@ -19,7 +19,7 @@ import (
 //  3. By then the next call is just as old. Every prepare times out, and the queue never gets shorter.
 type paxosPhaseRunner struct {
 	coord    *Coordinator
-	queue    *keyQueue
+	queue    *strongCallQueue
 	ctx      context.Context
 	deadline time.Time
 	failure  *QuorumFailure

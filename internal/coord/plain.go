@@ -53,7 +53,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 	if w.mayBeStored && errs.IsAny(err, errs.NotReady) {
 		// This write was first sent as part of a batch, and some owners may already have stored it. Let the retry
 		// finish although the node has stopped accepting new calls.
-		v, err = c.cluster.ViewForRunningCall()
+		v, err = c.cluster.ViewIfReadyOrLeaving()
 	}
 	for attempt := 0; attempt < MaxAttempts+2*len(w.responders); attempt++ {
 		if err != nil {
@@ -83,7 +83,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		case step == paxos.WriteFollowEpoch:
 			v, err = c.awaitViewAtEpoch(ctx, out.epoch, deadline)
 		default:
-			v, err = c.cluster.ViewForRunningCall()
+			v, err = c.cluster.ViewIfReadyOrLeaving()
 		}
 	}
 	return none, f.ErrorWithCause(fmt.Errorf("%w: its owners changed %d times in a row", errs.Timeout, MaxAttempts))
@@ -93,7 +93,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 func (c *Coordinator) sendPlainWrite(
 	ctx context.Context, v *cluster.View, w *Write, f *QuorumFailure, deadline time.Time,
 ) (out writeResult, err error) {
-	var targetBuf targetBuffer
+	var targetBuf smallTargetArray
 	targets, need, err := chooseTargets(v, v.Partition(unsafeKeyBytes(w.Key)), f, targetBuf[:0])
 	if err == nil && v.AnyFull && w.Op != OpDelete {
 		err = c.checkFreeSpace(targets, need, f)

@@ -98,15 +98,15 @@ type strongCall struct {
 	// lock.
 
 	failure   QuorumFailure
-	queue     *keyQueue   // nil while the call is not queued
-	batched   bool        // the call joined a batch on a busy key; a timeout is then reported as a Paxos failure
-	phaseErr  error       // the error of a prepare or accept that ran in the background for this call
-	decideErr error       // the error from computing this call's write on another goroutine
-	decidedIn *paxosBatch // the last batch in which the call chose what to write
+	queue     *strongCallQueue // nil while the call is not queued
+	batched   bool             // the call joined a batch on a busy key; a timeout is then reported as a Paxos failure
+	phaseErr  error            // the error of a prepare or accept that ran in the background for this call
+	decideErr error            // the error from computing this call's write on another goroutine
+	decidedIn *paxosBatch      // the last batch in which the call chose what to write
 	out       callOutcome
 	// reusableQueue is a queue that can go back to its pool, because this call has left it and no other call ever
 	// joined it.
-	reusableQueue *keyQueue
+	reusableQueue *strongCallQueue
 	// writeMayResurface is set if a minority of the owners may still hold the write of an earlier attempt. The
 	// latest Paxos prepare did not find that write, but a later prepare could find and commit it.
 	writeMayResurface bool
@@ -181,7 +181,7 @@ func (c *strongCall) checkEnoughOwnersUp() error {
 	if f.Level == Quorum || f.Level == Strong || v == nil {
 		return nil
 	}
-	var targetBuf targetBuffer
+	var targetBuf smallTargetArray
 	_, _, err := chooseTargets(v, v.Partition(unsafeKeyBytes(f.Key)), f, targetBuf[:0])
 	return err
 }
@@ -204,10 +204,10 @@ func (c *strongCall) enqueueAndRunPaxos() error {
 	}
 }
 
-// decideUnlessAlreadyApplied returns what the call wants to write in batch b. If the stored value shows that an
+// chooseWriteUnlessApplied returns what the call wants to write in batch b. If the stored value shows that an
 // earlier attempt of the call took effect, the write is not repeated (rule: receipts). The earlier write becomes
 // the call's result.
-func (c *strongCall) decideUnlessAlreadyApplied(b *paxosBatch) (strongCallIntent, error) {
+func (c *strongCall) chooseWriteUnlessApplied(b *paxosBatch) (strongCallIntent, error) {
 	c.out = callOutcome{}
 	// Merging a causal write changes the record for the whole batch, which would invalidate the results of the
 	// calls before this one. So postpone the write, unless it is first in the batch or changes nothing.
@@ -265,7 +265,7 @@ func (c *strongCall) findWriteSentUnderBallot(ballot uint64) *vclock.Set {
 func (c *strongCall) rereadPossiblyPurgedKey() error {
 	c.leaveQueue()
 	_, err := c.coord.coordinateRead(c.ctx, c.failure.Key, Quorum)
-	err = c.coord.failOrRequestRetry(c.ctx, &c.failure, c.deadline, failureKind(err))
+	err = c.coord.finalOrRetryableError(c.ctx, &c.failure, c.deadline, failureKind(err))
 	if err != errPreempted {
 		return err
 	}

@@ -24,7 +24,7 @@ const queueShards = 64
 // so that calls on different keys rarely take the same lock.
 type queueShard struct {
 	sync.Mutex
-	byKey map[string]*keyQueue
+	byKey map[string]*strongCallQueue
 	_     run.CacheLinePad
 }
 
@@ -32,12 +32,12 @@ func (c *strongCall) shard() *queueShard { return &c.coord.queues[c.token%queueS
 
 func (p *paxosPhaseRunner) shard() *queueShard { return &p.coord.queues[p.queue.token%queueShards] }
 
-// A keyQueue holds the calls that need Paxos for one key, usually in arrival order. Any call may leave at any time.
+// A strongCallQueue holds the calls that need Paxos for one key, usually in arrival order. Any call may leave at any time.
 //
 // At most one call is active, or "has the turn". Its goroutine works for the whole queue: it runs the prepare,
 // computes the calls' writes, and runs the accept. An Update's function must run on its caller's goroutine, so an
 // Update becomes the active call when its write is needed.
-type keyQueue struct {
+type strongCallQueue struct {
 	key   string
 	token uint64
 
@@ -57,7 +57,7 @@ type keyQueue struct {
 	wasShared bool
 
 	// runTime estimates how long the key's Update functions take. It is atomic, and needs no lock.
-	runTime runTimeEstimate
+	runTime updateFuncTimeEstimate
 
 	// Only the goroutine that currently drives the queue may access the remaining fields.
 	lastPrepare time.Duration // duration of the last Paxos prepare, including waits for other nodes' ballots
@@ -70,13 +70,13 @@ type keyQueue struct {
 	usedFirstBatch bool
 }
 
-// keyQueuePool holds zeroed queues for reuse. A queue that several calls have shared is never recycled, because
+// strongCallQueuePool holds zeroed queues for reuse. A queue that several calls have shared is never recycled, because
 // other calls and background goroutines may still refer to it or its batches.
-var keyQueuePool = sync.Pool{New: func() any { return new(keyQueue) }}
+var strongCallQueuePool = sync.Pool{New: func() any { return new(strongCallQueue) }}
 
 // newBatch returns an empty batch. A queue never returns the same pointer twice, so its batches can be compared by
 // address.
-func (q *keyQueue) newBatch() *paxosBatch {
+func (q *strongCallQueue) newBatch() *paxosBatch {
 	if q.usedFirstBatch {
 		return new(paxosBatch)
 	}
@@ -89,7 +89,7 @@ func (c *strongCall) joinQueueLocked() error {
 	q := c.shard().byKey[c.failure.Key]
 	switch {
 	case q == nil:
-		q = keyQueuePool.Get().(*keyQueue)
+		q = strongCallQueuePool.Get().(*strongCallQueue)
 		q.key = c.failure.Key
 		q.token = c.token
 		q.active = c
@@ -152,12 +152,12 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 // Completed calls have priority. They use their turn only to leave the queue, so the next batch starts after they
 // have all returned. A caller that immediately writes again, as many do, can then join that batch
 // (TestNextBatchAwaitsEndedCalls).
-func (q *keyQueue) nextActiveCallLocked() *strongCall {
+func (q *strongCallQueue) nextActiveCallLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
 	return q.calls[max(ended, 0)]
 }
 
-func (q *keyQueue) setActiveCallLocked(to *strongCall) {
+func (q *strongCallQueue) setActiveCallLocked(to *strongCall) {
 	q.active = to
 	to.turn.Set()
 }
@@ -182,8 +182,8 @@ func (c *strongCall) leaveAndRecycleQueue() {
 	c.leaveQueue()
 	if q := c.reusableQueue; q != nil {
 		c.reusableQueue = nil
-		*q = keyQueue{}
-		keyQueuePool.Put(q)
+		*q = strongCallQueue{}
+		strongCallQueuePool.Put(q)
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 // A call that has left a shared queue may still use it, for example while its slow Update function runs.
 func TestOnlyUnsharedQueuesAreReused(t *testing.T) {
 	coordinator := new(Coordinator)
-	coordinator.queues[0].byKey = map[string]*keyQueue{}
+	coordinator.queues[0].byKey = map[string]*strongCallQueue{}
 	join := func() *strongCall {
 		c := &strongCall{coord: coordinator}
 		require.NoError(t, c.joinQueueLocked())

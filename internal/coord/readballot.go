@@ -38,7 +38,7 @@ func (c *Coordinator) finishReadWithPaxos(
 			switch {
 			case level == Strong:
 				return decideToWriteNoValue(f.Set, now, nil), nil
-			case call.waitsForAll && !isRecordSubsumedBySet(f.Set, record):
+			case call.waitsForAll && !siblingsSubsumeRecord(f.Set, record):
 				// The Paxos prepare did not find the record that the read saw, so the owner that holds it must have
 				// gone down.
 				return strongCallIntent{}, call.failure.ErrorWithCause(errs.Unavailable)

@@ -130,7 +130,7 @@ func (c *readCall) read(
 	c.moving = v.Move != nil && v.Moving(v.Partition(c.key))
 	c.sentEpoch = v.Number
 	c.until = deadline
-	c.requestFlags = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: f.Level.ignoresForgottenPromises()}
+	c.requestFlags = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: f.Level.toleratesLostPaxosPromises()}
 
 	first := len(targets)
 	if !c.asksAll {
@@ -163,7 +163,7 @@ func (c *readCall) read(
 
 	c.awaitDecisionAndLock(ctx.Done())
 	c.caller = nil
-	defer c.dropLargeValues()
+	defer c.freeLargeBuffers()
 	if n := c.neededMemory; n > 0 {
 		c.mu.Unlock()
 		return readResult{neededMemory: n}
@@ -239,7 +239,7 @@ func (c *readCall) dropResurrectedValuesLocked(merged replica.Record, out *readR
 // can find each by its index. If digests is set, the first target and any additional targets are asked for the full
 // record, and the other initial targets for a digest.
 func (c *readCall) encodeRequests(initialTargets int, digests, strong bool, start time.Time) {
-	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromCachedTime(start), Key: c.key,
+	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.TimestampForMessageFromCachedTime(start), Key: c.key,
 		Firm: strong, Repair: c.requestFlags.Repair}
 	head := c.head[:0]
 	for i := range c.targets {
@@ -247,7 +247,7 @@ func (c *readCall) encodeRequests(initialTargets int, digests, strong bool, star
 		q.Digest = digests && i > 0 && i < initialTargets
 		head = q.AppendRead(head)
 		if c.prepare != nil {
-			head = c.prepare.Append(head)
+			head = c.prepare.AppendToReadRequest(head)
 		}
 	}
 	c.head = head
@@ -404,9 +404,9 @@ func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch u
 		// The answer is too late. Storing it could change the result that the coordinator is already using.
 	case err == nil && !room.Take(c.caller, BytesNeededToRead(&held.Record)):
 		c.neededMemory = BytesNeededToRead(&held.Record)
-		c.wakeLocked()
+		c.endWaitLocked()
 	case err == nil && held.Found():
-		held.Value = c.copyValueLocked(targetIndex, held.Value)
+		held.Value = c.cloneReplyValueLocked(targetIndex, held.Value)
 		c.records[targetIndex] = held.Record
 		c.state.Answer(targetIndex, held.Record)
 		if !c.targets[targetIndex].Incoming {
@@ -423,7 +423,7 @@ func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch u
 	// Stop waiting once the result is known, the epoch is outdated, or an owner has promised a higher ballot. A
 	// prepare that has lost should give up immediately, because the promises that it holds delay the winner.
 	if c.state.Verdict() != replica.Pending || err == errs.Stale || err == errs.Superseded {
-		c.wakeLocked()
+		c.endWaitLocked()
 	}
 	c.mu.Unlock()
 	if err != nil {
@@ -432,9 +432,9 @@ func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch u
 	c.release()
 }
 
-// copyValueLocked copies the target's value out of its temporary buffer. Equal large values share one copy, which is
+// cloneReplyValueLocked copies the target's value out of its temporary buffer. Equal large values share one copy, which is
 // safe because a readCall never reuses large buffers.
-func (c *readCall) copyValueLocked(targetIndex int, value []byte) []byte {
+func (c *readCall) cloneReplyValueLocked(targetIndex int, value []byte) []byte {
 	if len(value) > maxRetainedValueBytes {
 		if bytes.Equal(value, c.state.Joined().Value) {
 			return c.state.Joined().Value
@@ -452,10 +452,10 @@ func (c *readCall) copyValueLocked(targetIndex int, value []byte) []byte {
 func (c *readCall) timeOutOrHedgeIfDue(now time.Time) {
 	c.mu.Lock()
 	if now.After(c.deadline) {
-		c.wakeLocked()
+		c.endWaitLocked()
 	}
 	if c.waiting {
-		c.wakeIfOwnerReconnectedLocked(c.answers, c.start, now)
+		c.endWaitIfOwnerIsBackLocked(c.answers, c.start, now)
 	}
 	if !c.waiting {
 		c.mu.Unlock()
@@ -492,7 +492,7 @@ func (c *readCall) endIfOwnerUnresponsive(awaited []*cluster.Node) {
 		overdue := n.IsProbeOverdue()
 		if overdue {
 			c.mu.Lock()
-			c.wakeLocked()
+			c.endWaitLocked()
 			c.mu.Unlock()
 		}
 	}
@@ -517,9 +517,9 @@ func (c *readCall) markSilentOwnersSlowLocked(now time.Time) {
 	}
 }
 
-// dropLargeValues frees large value buffers as soon as the read returns, because a slow owner may keep the call out
+// freeLargeBuffers frees large value buffers as soon as the read returns, because a slow owner may keep the call out
 // of its pool for much longer. That is safe because late answers do not touch the buffers.
-func (c *readCall) dropLargeValues() {
+func (c *readCall) freeLargeBuffers() {
 	for i := range c.records {
 		if cap(c.records[i].Value) > maxRetainedValueBytes {
 			c.mu.Lock()

@@ -39,7 +39,7 @@ func (c *Coordinator) readRepair(
 	if !defences.WaitBack {
 		holders = replica.Need{}
 	}
-	var targetBuf targetBuffer
+	var targetBuf smallTargetArray
 	behind := targetBuf[:0]
 	asked := uint64(0)
 	for i, t := range targets {
@@ -100,8 +100,8 @@ var errPossiblyPurged = errors.New("holds a value that another owner has deleted
 type ownerUIDs []uint64
 
 // addHoldersAndCheckQuorum checks whether a quorum of owners holds a value that may have been deleted. The bit mask
-// holders selects the targets that returned the value in this attempt of the read. d accumulates them over all
-// attempts.
+// ownersWithValueMask selects the targets that returned the value in this attempt of the read. d accumulates them
+// over all attempts.
 //
 // An old value may have been deleted if another owner has no record of the key. That owner may have purged the
 // tombstone, and read repair would undo the delete. So a read returns the value only if a majority already holds it
@@ -109,10 +109,10 @@ type ownerUIDs []uint64
 //
 // Without a quorum, mustReread tells the caller to ask the remaining owners. If a repeated attempt finds no new
 // holder, the result is an error.
-func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders uint64, quorum replica.Need, f *QuorumFailure) (mustReread bool, err error) {
+func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, ownersWithValueMask uint64, quorum replica.Need, f *QuorumFailure) (mustReread bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
-		if holders>>i&1 == 1 && !slices.Contains(*d, t.UID) {
+		if ownersWithValueMask>>i&1 == 1 && !slices.Contains(*d, t.UID) {
 			*d = append(*d, t.UID)
 		}
 	}

@@ -96,7 +96,7 @@ func (p *paxosPhaseRunner) backOff() error {
 	if p.queue.failed > 0 {
 		p.failure.Cause = errPreempted
 	}
-	return p.failure.ErrorWithCause(cmp.Or(run.ContextErr(p.ctx), errs.Timeout))
+	return p.failure.ErrorWithCause(cmp.Or(run.TranslateContextErr(p.ctx), errs.Timeout))
 }
 
 // chooseBallot picks the ballot number for b's Paxos prepare, and the time for which the ballot reserves the key.
@@ -142,7 +142,7 @@ func (p *paxosPhaseRunner) chooseBallot(b *paxosBatch) {
 		b.aheadOfClock = q.fastestPrepare > 0 || q.failed > 1
 		lead := min(time.Millisecond<<min(q.failed, 16)/4+2*q.fastestPrepare, maxBallotAhead, p.coord.life.MaxClockOffset/4)
 		lead = min(lead+q.oneWayLatency, p.coord.life.MaxClockOffset/2)
-		b.Ballot = paxos.BallotAbove(max(known, p.coord.store.Clock.StampAheadOfWallClock(lead)), p.coord.randomUint64()%8)
+		b.Ballot = paxos.BallotAbove(max(known, p.coord.store.Clock.TimestampAtWallTimePlus(lead)), p.coord.randomUint64()%8)
 	}
 }
 

@@ -41,7 +41,7 @@ type Scan struct {
 	coord *Coordinator
 
 	level   Level
-	detail  owner.ValueTruncation
+	detail  owner.ValueTruncationMode
 	packing ResultAllocationMode
 	prefix  string // the key prefix that is sent to the owners
 	name    string // ScanQuery.NamePrefix, which filters the items of a key group by name
@@ -71,7 +71,7 @@ type ScanQuery struct {
 	// After, if not empty, starts the scan after this key.
 	After string
 	// Detail says how much of each value is returned.
-	Detail owner.ValueTruncation
+	Detail owner.ValueTruncationMode
 	// Packing says whether the keys and values of a page share memory. If Packed, they are valid only until the
 	// next call of NextPage or Free.
 	Packing ResultAllocationMode
@@ -99,7 +99,7 @@ func (c *Coordinator) NewScan(level Level, q ScanQuery) *Scan {
 }
 
 // ValueTruncation returns how much of each value the scan returns.
-func (s *Scan) ValueTruncation() owner.ValueTruncation { return s.detail }
+func (s *Scan) ValueTruncation() owner.ValueTruncationMode { return s.detail }
 
 // Free recycles the memory of the latest page's keys and values if the scan is Packed. Calling it is optional.
 func (s *Scan) Free() {
@@ -284,7 +284,7 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 	slices.SortFunc(order, func(i, j int) int {
 		a := &targets[i]
 		b := &targets[j]
-		return cmp.Or(cmp.Compare(s.failureCounts[a.UID], s.failureCounts[b.UID]), cmp.Compare(AskOrderDuringMove(a), AskOrderDuringMove(b)),
+		return cmp.Or(cmp.Compare(s.failureCounts[a.UID], s.failureCounts[b.UID]), cmp.Compare(TargetRankDuringMove(a), TargetRankDuringMove(b)),
 			cmp.Compare(ownerRankForScan(a), ownerRankForScan(b)), a.CompareLastStallTime(b), strings.Compare(a.ID, b.ID))
 	})
 	for _, i := range slices.Backward(order) {

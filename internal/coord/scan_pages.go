@@ -71,7 +71,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 			q := replica.ScanRequest{
 				To:     t.UID,
 				Epoch:  v.Number,
-				Stamp:  s.coord.store.Clock.Now(),
+				Stamp:  s.coord.store.Clock.TimestampForMessage(),
 				Lo:     tr.lo,
 				Hi:     tr.hi,
 				After:  []byte(s.after),

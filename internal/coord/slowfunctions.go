@@ -17,17 +17,19 @@ const reorderAbove = maxBatchTime / 5
 // functions. Without a limit, one very slow function would let the next one block the key for too long.
 const maxSharedLease = 4 * time.Second
 
-// A runTimeEstimate estimates how long a key's Update functions take. It rises immediately and decays gradually.
-type runTimeEstimate struct{ nanos atomic.Int64 }
+// An updateFuncTimeEstimate estimates how long a key's Update functions take. It rises immediately and decays gradually.
+type updateFuncTimeEstimate struct{ nanos atomic.Int64 }
 
-func (r *runTimeEstimate) load() time.Duration { return time.Duration(r.nanos.Load()) }
+func (r *updateFuncTimeEstimate) load() time.Duration { return time.Duration(r.nanos.Load()) }
 
 // observe records the run time of a function that has returned.
-func (r *runTimeEstimate) observe(took time.Duration) { r.nanos.Store(int64(max(took, r.load()/2))) }
+func (r *updateFuncTimeEstimate) observe(took time.Duration) {
+	r.nanos.Store(int64(max(took, r.load()/2)))
+}
 
 // hangTimeout returns how long other calls wait for the key's next Update function before they assume that it
 // hangs.
-func (r *runTimeEstimate) hangTimeout() time.Duration {
+func (r *updateFuncTimeEstimate) hangTimeout() time.Duration {
 	return min(max(2*r.load(), initialLease), maxSharedLease)
 }
 
@@ -35,7 +37,7 @@ func (r *runTimeEstimate) hangTimeout() time.Duration {
 // Calls whose function has already produced a result go to the front, because any other write would force a rerun.
 // Calls that are close to their deadline go to the back. In arrival order, every call in an overloaded queue would start too
 // late.
-func (q *keyQueue) reorderSlowUpdatesLocked() {
+func (q *strongCallQueue) reorderSlowUpdatesLocked() {
 	took := q.runTime.load()
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
@@ -67,7 +69,7 @@ func (q *keyQueue) reorderSlowUpdatesLocked() {
 }
 
 // maxTimeToBlockOtherCalls returns how long the call may keep the other calls of its queue waiting.
-func (c *strongCall) maxTimeToBlockOtherCalls(q *keyQueue) time.Duration {
+func (c *strongCall) maxTimeToBlockOtherCalls(q *strongCallQueue) time.Duration {
 	if !c.runsFunction {
 		return c.lease
 	}

@@ -145,7 +145,7 @@ func (t *writeTally) recordAnswer(targetIndex int, a writeReply) {
 
 func (t *writeTally) recordAnswerAndLatency(took time.Duration, targetIndex int, a writeReply) {
 	a = t.reclassifyAckOrRejection(a)
-	t.recordVisibility(targetIndex, a)
+	t.noteWhetherWriteWasVisible(targetIndex, a)
 
 	rejects := a.err == errs.Superseded
 	byBallot := t.isAccept || (t.orderedWithPaxos && a.newer.Strong())
@@ -196,9 +196,9 @@ func (t *writeTally) reclassifyAckOrRejection(a writeReply) writeReply {
 	return a
 }
 
-// recordVisibility records whether one owner ever made the write visible to readers. An acknowledgement means that
+// noteWhetherWriteWasVisible records whether one owner ever made the write visible to readers. An acknowledgement means that
 // it did. A rejection says yes, no, or that the owner no longer knows.
-func (t *writeTally) recordVisibility(targetIndex int, a writeReply) {
+func (t *writeTally) noteWhetherWriteWasVisible(targetIndex int, a writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
 	if votes || rejects {

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A targetBuffer lets a call list a typical number of targets without allocating.
-type targetBuffer [8]cluster.Target
+// A smallTargetArray lets a call list a typical number of targets without allocating.
+type smallTargetArray [8]cluster.Target
 
 // chooseTargets returns the owners of the partition that a call should ask, and the quorum that it needs. It fails
 // if too few are up. At LocalOne and LocalQuorum, a read stays in this data centre, but a write still goes to all
@@ -27,7 +27,7 @@ func chooseTargets(v *cluster.View, partition int, f *QuorumFailure, dst []clust
 	moving := v.Moving(partition)
 	need, err := f.Level.requiredAnswers(targets)
 	if moving {
-		targets, need, err = chooseJointTargets(f, targets)
+		targets, need, err = chooseTargetsDuringMove(f, targets)
 	}
 	switch {
 	case f.sloppy && !v.Sloppy:
@@ -224,14 +224,14 @@ func jointQuorum(f *QuorumFailure, targets []cluster.Target) (replica.Need, erro
 	return replica.Need{Groups: append(old, next...)}, cmp.Or(err, nextErr)
 }
 
-// chooseJointTargets plans a call on a moving partition, which needs a quorum of both its old and its new owners.
+// chooseTargetsDuringMove plans a call on a moving partition, which needs a quorum of both its old and its new owners.
 // It reorders the targets so that a minimal set satisfying both quorums comes first, preferring nodes that count
 // towards both. The returned Need refers to the targets by their new positions.
-func chooseJointTargets(f *QuorumFailure, targets []cluster.Target) ([]cluster.Target, replica.Need, error) {
+func chooseTargetsDuringMove(f *QuorumFailure, targets []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	if f.Level.isLocal() && f.isRead() {
 		targets = slices.DeleteFunc(targets, isInOtherDataCentre)
 	}
-	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(AskOrderDuringMove(&a), AskOrderDuringMove(&b)) })
+	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(TargetRankDuringMove(&a), TargetRankDuringMove(&b)) })
 	need, err := jointQuorum(f, targets)
 	if err != nil {
 		return targets, need, err
@@ -249,9 +249,9 @@ func chooseJointTargets(f *QuorumFailure, targets []cluster.Target) ([]cluster.T
 	return targets, need, err
 }
 
-// AskOrderDuringMove ranks an owner of a moving partition; lower ranks are asked first. A call needs a quorum of both
+// TargetRankDuringMove ranks an owner of a moving partition; lower ranks are asked first. A call needs a quorum of both
 // the old and the new owners, so a healthy node that is in both sets has the lowest rank.
-func AskOrderDuringMove(t *cluster.Target) (sortKey int) {
+func TargetRankDuringMove(t *cluster.Target) (sortKey int) {
 	switch {
 	case t.Down || t.Slow:
 		return t.Rank()
@@ -263,12 +263,12 @@ func AskOrderDuringMove(t *cluster.Target) (sortKey int) {
 	return 0
 }
 
-// copiesRequiredForRead returns how many owners must hold a record before a read may return it. A read that needs
+// readRepairQuorum returns how many owners must hold a record before a read may return it. A read that needs
 // answers from a majority also needs copies on a majority. Weaker reads have no requirement (rule: write-back).
 //
 // During a partition move this applies to both the old and the new owners. New owners are exempt if the record is
 // older than the tombstone GC horizon, because all old owners have it and will stream it to them.
-func copiesRequiredForRead(targets []cluster.Target, level Level, readQuorum replica.Need, olderThanGCHorizon bool) (requiredCopies replica.Need) {
+func readRepairQuorum(targets []cluster.Target, level Level, readQuorum replica.Need, olderThanGCHorizon bool) (requiredCopies replica.Need) {
 	if len(readQuorum.Groups) == 0 {
 		if majority := replica.Majority(len(targets)); readQuorum.Count >= majority {
 			requiredCopies.Count = majority

@@ -145,7 +145,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 		return UpdateResult{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
 	}
 	if invariants.Enabled {
-		u.assertWriteIsFromLastCallback(out.wrote)
+		u.assertWriteIsFromLastFuncRun(out.wrote)
 	}
 	if session.ExistsInContext(ctx) {
 		session.MarkRecordSeen(ctx, w.Key, replica.FromSet(*out.wrote))

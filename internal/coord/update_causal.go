@@ -195,7 +195,7 @@ func downgradeStrongToQuorum(level Level) Level {
 // the write's level. Without a timeout, it would wait seconds for a network split to be detected. The timeout
 // allows for hedging and read repair, but is at most half of the call's remaining time.
 func (c *Coordinator) timeoutForReadBeforeWrite(ctx context.Context, key string) time.Duration {
-	var targetBuf targetBuffer
+	var targetBuf smallTargetArray
 	targets := targetBuf[:0]
 	if v := c.cluster.View(); v != nil {
 		targets = v.Targets(targets, v.Partition(unsafeKeyBytes(key)))

@@ -39,10 +39,10 @@ func causeOfWaitFor(n *cluster.Node) activity.WaitCause {
 	return activity.WaitingForMember(n.ID)
 }
 
-// haveOwnersStalledTogether reports whether all owners were late, which points to a shared cause rather than to any
+// wereAllOwnersLate reports whether all owners were late, which points to a shared cause rather than to any
 // one of them. The result is true only if there are at least three owners, this node is one of them, and a majority
 // answered successfully.
-func haveOwnersStalledTogether(targets []cluster.Target, answers []OwnerReplyOutcome, waited time.Duration) bool {
+func wereAllOwnersLate(targets []cluster.Target, answers []OwnerReplyOutcome, waited time.Duration) bool {
 	answered := 0
 	includesSelf := false
 	for i, t := range targets {
@@ -60,7 +60,7 @@ func haveOwnersStalledTogether(targets []cluster.Target, answers []OwnerReplyOut
 // recordLateOwners records the targets that have delayed a request which began at start.
 func (c *Coordinator) recordLateOwners(key string, level Level, targets []cluster.Target, answers []OwnerReplyOutcome, start time.Time) {
 	waited := run.Since(start)
-	if haveOwnersStalledTogether(targets, answers, waited) {
+	if wereAllOwnersLate(targets, answers, waited) {
 		c.owner.Waits.Record(key, activity.AllOwners, start)
 		return
 	}

@@ -190,7 +190,7 @@ type Options struct {
 	Seen     vclock.Version
 
 	// The remaining options were added after version 0.2.0. Messages carry them in a separate byte string, which
-	// AppendExtendedEncoding encodes.
+	// AppendConditionsAndKeepTTL encodes.
 
 	// IfAbsent requires that the key has no value. IfUnchanged requires that the key still has the version in the
 	// Seen field.
@@ -211,19 +211,19 @@ func (o *Options) ExpiryMillis(now time.Time) (unixMillis int64) {
 // IsConditional reports whether the write depends on what the key holds.
 func (o *Options) IsConditional() bool { return o.IfAbsent || o.IfUnchanged || o.Touch }
 
-func (o *Options) extendedEncodingFlags() [4]*bool {
+func (o *Options) conditionAndKeepTTLFlags() [4]*bool {
 	return [...]*bool{&o.IfAbsent, &o.IfUnchanged, &o.KeepTTL, &o.Touch}
 }
 
-// NeedsExtendedEncoding reports whether o uses an option that was added after version 0.2.0, and so needs extra bytes in a
+// HasConditionOrKeepTTL reports whether o uses an option that was added after version 0.2.0, and so needs extra bytes in a
 // message.
-func (o *Options) NeedsExtendedEncoding() bool { return o.IsConditional() || o.KeepTTL }
+func (o *Options) HasConditionOrKeepTTL() bool { return o.IsConditional() || o.KeepTTL }
 
-// AppendExtendedEncoding appends the options that were added after version 0.2.0. The encoding is one byte of flags,
+// AppendConditionsAndKeepTTL appends the options that were added after version 0.2.0. The encoding is one byte of flags,
 // followed by Seen as text if IfUnchanged is set.
-func (o *Options) AppendExtendedEncoding(b []byte) []byte {
+func (o *Options) AppendConditionsAndKeepTTL(b []byte) []byte {
 	var flags byte
-	for i, set := range o.extendedEncodingFlags() {
+	for i, set := range o.conditionAndKeepTTLFlags() {
 		if *set {
 			flags |= 1 << i
 		}
@@ -238,10 +238,10 @@ func (o *Options) AppendExtendedEncoding(b []byte) []byte {
 
 var errNewerOption = errs.Invalidf("the write has an option that this node does not know; upgrade the node")
 
-// DecodeExtendedEncoding decodes the output of AppendExtendedEncoding. It rejects unknown options, because ignoring them would change the
+// DecodeConditionsAndKeepTTL decodes the output of AppendConditionsAndKeepTTL. It rejects unknown options, because ignoring them would change the
 // write's meaning.
-func (o *Options) DecodeExtendedEncoding(b []byte) error {
-	all := o.extendedEncodingFlags()
+func (o *Options) DecodeConditionsAndKeepTTL(b []byte) error {
+	all := o.conditionAndKeepTTLFlags()
 	if len(b) == 0 || b[0] == 0 || b[0]>>len(all) != 0 {
 		return errNewerOption
 	}

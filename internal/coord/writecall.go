@@ -115,7 +115,7 @@ func (c *writeCall) send(
 	c.tally.orderedWithPaxos = isMajorityWrite(f, targets)
 	c.tally.isAccept = q.Record.Dot.Strong()
 	c.tally.isReadRepair = q.Repair
-	c.tally.ignoresForgottenPromises = f.Level.ignoresForgottenPromises()
+	c.tally.ignoresForgottenPromises = f.Level.toleratesLostPaxosPromises()
 	c.tally.earlierResponders = c.earlierResponders
 	c.earlierResponders = 0
 	c.tally.earlierReports = c.earlierReports
@@ -131,13 +131,13 @@ func (c *writeCall) send(
 	c.deadline = deadline
 	c.ownerReconnected = false
 	if need.None() {
-		c.wakeLocked()
+		c.endWaitLocked()
 	}
 	c.mu.Unlock()
 
 	q.Epoch = v.Number
-	q.Stamp = c.coord.store.Clock.NowFromCachedTime(c.local.Began)
-	if c.coord.store.SyncsAsynchronously() {
+	q.Stamp = c.coord.store.Clock.TimestampForMessageFromCachedTime(c.local.Began)
+	if c.coord.store.AcksWritesBeforeSync() {
 		c.coord.store.Prefetch(lsm.Token(q.Key))
 	}
 	c.fanOut(v, q, need, deadline)
@@ -326,7 +326,7 @@ func (c *writeCall) wakeIfEnoughAnswersLocked() {
 	// to learn the write's outcome. Wait until a quorum has stored the write, so that this read cannot miss it.
 	mayGoOn := decided || t.need.Met(t.stored)
 	if mayGoOn && !t.shouldAwaitMoreAnswers(c.targets) {
-		c.wakeLocked()
+		c.endWaitLocked()
 		return
 	}
 	c.deadline = run.Earlier(c.deadline, run.Now().Add(hedgeDelay(c.targets)))
@@ -421,5 +421,5 @@ func (c *writeCall) updateReplicationBacklogLocked(a writeReply) {
 	if a.err == nil && c.coord.backlog.stuck.Load() {
 		c.coord.backlog.stuck.Store(false)
 	}
-	c.wakeLocked()
+	c.endWaitLocked()
 }

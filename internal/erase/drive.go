@@ -97,9 +97,9 @@ func (e *Eraser) Run(ctx context.Context, progress func(Progress)) (Result, erro
 // awaitStableMembership waits until no partition is being rebalanced, and saves that membership in c.view.
 func (c *erasureCoordinator) awaitStableMembership(ctx context.Context) (err error) {
 	for began := run.Now(); run.Since(began) < maxMoveWait; {
-		c.view, err = c.eraser.cluster.ServingView()
+		c.view, err = c.eraser.cluster.ViewIfReady()
 		if err != nil || c.view.InMove.Len() == 0 {
-			return cmp.Or(err, run.ContextErr(ctx))
+			return cmp.Or(err, run.TranslateContextErr(ctx))
 		}
 		if err := run.Pause(ctx, maxPollInterval); err != nil {
 			return err
@@ -144,7 +144,7 @@ func (c *erasureCoordinator) pollMembers(ctx context.Context, members []memberPr
 		return fmt.Errorf("%w: the members have changed meanwhile; compact again", errs.NotReady)
 	}
 	answers := c.broadcastStageRequest(v)(ctx)
-	if err := run.ContextErr(ctx); err != nil {
+	if err := run.TranslateContextErr(ctx); err != nil {
 		return err
 	}
 	for i, a := range answers {

@@ -39,7 +39,7 @@ func (j *localErasureJob) removeDeadSiblings(cutoffTimestamp uint64) error {
 	if err != nil {
 		return err
 	}
-	finder := deadSiblingFinder{cutoff: cutoffTimestamp, maxWriteTimestamp: writtenBy, expiredAt: j.expiryCutoff(cutoffTimestamp)}
+	finder := deadSiblingFinder{cutoff: cutoffTimestamp, maxWriteTimestamp: writtenBy, expiredAt: j.latestErasableExpiry(cutoffTimestamp)}
 	pacer := run.NewPacer(func(worked time.Duration) time.Duration {
 		return s.Throttle.PauseDurationAfterWork(pace.Routine, worked)
 	})
@@ -65,7 +65,7 @@ func (j *localErasureJob) removeDeadSiblings(cutoffTimestamp uint64) error {
 			unpacedBytes = 0
 			pacer.MaybePause()
 			j.setProgress(float64(r.Token)/(1<<64), "")
-			if err := run.ContextErr(j.ctx); err != nil {
+			if err := run.TranslateContextErr(j.ctx); err != nil {
 				return err
 			}
 		}

@@ -53,7 +53,7 @@ func (j *localErasureJob) issueTimestamp(lowerBound uint64) (uint64, error) {
 func (j *localErasureJob) proposeCutoffTimestamp(uint64) error {
 	e := j.eraser
 	stamp, err := j.issueTimestamp(0)
-	setAside := e.store.DataDirSetAsideOnRejoin()
+	setAside := e.store.PreRejoinDataDir()
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	j.report = stageReport{Stamp: stamp, ArchiveKeep: e.archiveKeep, SetAside: setAside}
@@ -138,7 +138,7 @@ func (j *localErasureJob) awaitHintDelivery(uint64) error {
 }
 
 func (j *localErasureJob) rewriteFiles(cutoffTimestamp uint64) error {
-	expiredAt := j.expiryCutoff(cutoffTimestamp)
+	expiredAt := j.latestErasableExpiry(cutoffTimestamp)
 	return j.eraser.store.EraseDeletedValues(j.ctx, lsm.EraseOptions{
 		MustPurge: func(r *lsm.Record) bool {
 			mayExpire := r.Kind == lsm.Causal || r.Deadline > 0
@@ -154,10 +154,10 @@ func (j *localErasureJob) rewriteFiles(cutoffTimestamp uint64) error {
 	})
 }
 
-// expiryCutoff returns the time by which a value must have expired to be erased. That is the earlier of
+// latestErasableExpiry returns the time by which a value must have expired to be erased. That is the earlier of
 // cutoffTimestamp and the current time minus the maximum clock skew. If the wall clock was set back,
 // cutoffTimestamp can lie in the future, and using it alone would erase unexpired values.
-func (j *localErasureJob) expiryCutoff(cutoffTimestamp uint64) time.Time {
+func (j *localErasureJob) latestErasableExpiry(cutoffTimestamp uint64) time.Time {
 	e := j.eraser
 	return run.Earlier(vclock.StampTime(cutoffTimestamp), e.cluster.AgreedNowForExpiry().Add(-e.life.MaxClockOffset))
 }

@@ -78,7 +78,7 @@ func (in *Inspector) ownStatus(v *cluster.View) replica.ConditionReply {
 	p := replica.ConditionReply{Refuses: refuses}
 	incomplete := v.Held
 	needed := v.Held.Intersect(in.repair.PartitionsAwaitingRepair().Union(in.store.Moves.PartitionsToStream(v.Place)))
-	if in.cluster.ServesReadsInOwnCentre() {
+	if in.cluster.IsReadableFromOwnDataCentre() {
 		incomplete = v.Held.Intersect(in.store.Damage.IncompletePartitions())
 	}
 	if incomplete.Len()+needed.Len() > 0 {
@@ -167,7 +167,7 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 		}
 	}
 	markVotersUnsafeToStop(v, all)
-	assessBrokenLinkRisk(v, all)
+	clearSafeToStopForBrokenLinks(v, all)
 	return all, atRisk, noQuorum
 }
 
@@ -337,13 +337,13 @@ func (in *Inspector) DoHalfOfPeersRefuseWrites(v *cluster.View, answers []cluste
 	return refusing > 0 && 2*refusing >= others
 }
 
-// FindPeerWithUndeliveredWrites returns the ID of a member that holds undelivered hints or repair requests for this
+// FindPeerWithWritesForThisNode returns the ID of a member that holds undelivered hints or repair requests for this
 // node, or "". If there is such a member, this node has missed writes and reports itself as unhealthy.
 //
 // Two exceptions keep all nodes from becoming unhealthy at the same time:
 //   - The result is "" if every responding member has missed writes too, as happens under overload or packet loss.
 //   - Members in other data centres are ignored, because during a WAN outage they hold writes for every local node.
-func (in *Inspector) FindPeerWithUndeliveredWrites(v *cluster.View, answers []cluster.Answer) (memberID string) {
+func (in *Inspector) FindPeerWithWritesForThisNode(v *cluster.View, answers []cluster.Answer) (memberID string) {
 	// If member A holds undelivered writes for member B, holders maps B's UID to A's ID.
 	holders := map[uint64]string{}
 	for target, kept := range in.hints.Backlogs() {

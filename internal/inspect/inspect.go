@@ -79,7 +79,7 @@ func (in *Inspector) ServiceAddrs(ctx context.Context, service string) (map[stri
 			addrs[v.Nodes[i].ID] = string(addr)
 		}
 	}
-	if err := run.ContextErr(ctx); err != nil {
+	if err := run.TranslateContextErr(ctx); err != nil {
 		return nil, err
 	}
 	return addrs, nil

@@ -86,9 +86,9 @@ func decodePeerConnections(v *cluster.View, a cluster.Answer) (links []PeerConne
 	return links
 }
 
-// assessBrokenLinkRisk clears SafeToStop for members that a broken connection has made essential to a quorum. For
+// clearSafeToStopForBrokenLinks clears SafeToStop for members that a broken connection has made essential to a quorum. For
 // example, if A, B and C own a partition and A cannot reach C, stopping B would leave A without a quorum.
-func assessBrokenLinkRisk(v *cluster.View, all []MemberStatus) {
+func clearSafeToStopForBrokenLinks(v *cluster.View, all []MemberStatus) {
 	for from := range all {
 		var cut []int32
 		for _, l := range all[from].Links {

@@ -85,7 +85,7 @@ func (in *Inspector) MeasureLoads(ctx context.Context, sampleInterval time.Durat
 		}
 		loads[i].ID = v.Nodes[i].ID
 	}
-	if err := run.ContextErr(ctx); err != nil {
+	if err := run.TranslateContextErr(ctx); err != nil {
 		return nil, err
 	}
 	return loads, nil

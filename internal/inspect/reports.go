@@ -132,7 +132,7 @@ func (in *Inspector) newReportCollector(ctx context.Context, reader activity.All
 	if v == nil || v.Self < 0 {
 		return nil, in.cluster.NotReadyError()
 	}
-	return &reportCollector{in, ctx, v, reader, make([]error, len(v.Nodes))}, run.ContextErr(ctx)
+	return &reportCollector{in, ctx, v, reader, make([]error, len(v.Nodes))}, run.TranslateContextErr(ctx)
 }
 
 // fitTimeoutToDeadline adds the network delay to a timeout, and caps the sum at half of the caller's remaining
@@ -149,7 +149,7 @@ func (s *reportCollector) askMember(memberIndex int, q reportRequest, timeout ti
 	deadline := run.Now().Add(s.fitTimeoutToDeadline(timeout))
 	q.To = n.UID
 	q.Epoch = s.view.Number
-	q.Stamp = s.in.store.Clock.Now()
+	q.Stamp = s.in.store.Clock.TimestampForMessage()
 	q.Reader = s.reader
 	answer := make(chan cluster.Answer, 1)
 	var unsent error
@@ -222,7 +222,7 @@ func (in *Inspector) HotKeys(ctx context.Context, reader activity.AllowedKeyPref
 	})
 	list.Rows = rows[:min(len(rows), maxHotKeys)]
 	list.Scope = s.scopeOfReport()
-	return list, run.ContextErr(ctx)
+	return list, run.TranslateContextErr(ctx)
 }
 
 // SlowCalls returns the cluster's latest slow and failed calls, slowest first.
@@ -235,5 +235,5 @@ func (in *Inspector) SlowCalls(ctx context.Context, reader activity.AllowedKeyPr
 		list.Rows = activity.LatestCalls(append(list.Rows, await().SlowCalls...), maxSlowCalls)
 	}
 	list.Scope = s.scopeOfReport()
-	return list, run.ContextErr(ctx)
+	return list, run.TranslateContextErr(ctx)
 }

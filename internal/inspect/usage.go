@@ -43,12 +43,12 @@ func (in *Inspector) MeasureKeyUsage(ctx context.Context, reader activity.Allowe
 		s := usageCollector{reportCollector: base, tally: usage.NewTally(q)}
 		s.collectCounts(q)
 		if !slices.Contains(s.failed, errs.Stale) || attempt == maxUsageAttempts {
-			return s.part, run.ContextErr(ctx)
+			return s.part, run.TranslateContextErr(ctx)
 		}
 		// Partitions have moved during the count, so repeat it with their new owners.
 		deadline := run.Now().Add(s.fitTimeoutToDeadline(reportTimeout))
 		if err := in.cluster.AwaitEpoch(ctx, s.view.Number+1, deadline); err != nil {
-			return s.part, run.ContextErr(ctx)
+			return s.part, run.TranslateContextErr(ctx)
 		}
 	}
 }
@@ -179,7 +179,7 @@ func (s *usageCollector) countExactly(q usage.Query) {
 			q.From = part.Next
 		}
 		s.part.Next = q.From
-		if q.From == 0 || run.Since(until) > 0 || s.tally.IsPageFull() {
+		if q.From == 0 || run.Since(until) > 0 || s.tally.IsResultPageFull() {
 			return
 		}
 	}

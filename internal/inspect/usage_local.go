@@ -113,7 +113,7 @@ func (r *localKeyCounter) estimateBySampling(ctx context.Context, deadline time.
 	}
 	if part.Sampled {
 		until := run.Now().Add(r.Time / 3)
-		total.CorrectLargestGroupSizes(func(g usage.KeyGroupSize) report.Size { return r.refineGroupSize(g, until) })
+		total.RefineKeyGroupSizeEstimates(func(g usage.KeyGroupSize) report.Size { return r.refineGroupSize(g, until) })
 	}
 	part.Counts = total.Counts()
 	return part, nil
@@ -178,7 +178,7 @@ func (r *localKeyCounter) countExactly(ctx context.Context) (part usage.QueryRes
 			if inGroup {
 				overdue -= r.Time / 4
 			}
-			if overdue > 0 || (tally.IsPageFull() && !inGroup) || ctx.Err() != nil {
+			if overdue > 0 || (tally.IsResultPageFull() && !inGroup) || ctx.Err() != nil {
 				part.Next = tokenWithMostTrailingZeros(previous, rec.Token)
 				break
 			}

@@ -26,7 +26,7 @@ func (l *pauseTrackingListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	c := &pauseTrackingConn{Conn: socket, watch: l.watch}
-	if now, b := l.watch.renewHeartbeatIfDue(Longest); !b.hasJustResumed(now) {
+	if now, b := l.watch.renewHeartbeatIfDue(Longest); !b.wasProcessRecentlyPaused(now) {
 		c.checkedPauses.Store(b.pauses)
 	}
 	return c, nil

@@ -50,7 +50,7 @@ type heartbeat struct {
 	resumed time.Time
 }
 
-func (b *heartbeat) hasJustResumed(now time.Time) bool {
+func (b *heartbeat) wasProcessRecentlyPaused(now time.Time) bool {
 	return b.pauses > 0 && now.Sub(b.resumed) < quietPeriod
 }
 
@@ -106,5 +106,5 @@ func (w *Watch) renewHeartbeatIfDue(renewAfter time.Duration) (time.Time, *heart
 // waiting in its socket during the pause. Lately is for servers that cannot use Listener.
 func (w *Watch) Lately() (recentlyPaused bool) {
 	now, b := w.renewHeartbeatIfDue(Longest)
-	return b.hasJustResumed(now)
+	return b.wasProcessRecentlyPaused(now)
 }

@@ -145,8 +145,8 @@ func (a *Acceptor) lockShard(token uint64) (first *promiseEntry, mu *sync.Mutex)
 	return s.entries[token], &s.Mutex
 }
 
-// find returns the entry for key in the linked list that starts at e, or nil.
-func (e *promiseEntry) find(key string) *promiseEntry {
+// findInList returns the entry for key in the linked list that starts at e, or nil.
+func (e *promiseEntry) findInList(key string) *promiseEntry {
 	for e != nil && e.key != key {
 		e = e.next
 	}
@@ -158,7 +158,7 @@ func (e *promiseEntry) find(key string) *promiseEntry {
 func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	var decisions []prepareDecision
-	switch e := first.find(p.Key); {
+	switch e := first.findInList(p.Key); {
 	case a.size.Load() >= MaxPromises:
 		decisions = []prepareDecision{{Prepare: p, status: replica.Overloaded}}
 	case e == nil:
@@ -251,14 +251,14 @@ func (a *Acceptor) removeQueuedPrepareLocked(e *promiseEntry, i int) {
 func (a *Acceptor) MarkRecordSentToProposer(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
 	first, mu := a.lockShard(p.Token)
 	defer mu.Unlock()
-	e := first.find(p.Key)
+	e := first.findInList(p.Key)
 	earlierObsolete := isPromiseObsolete(p.prevBallot, r, horizon)
 	earlierShown := !earlierObsolete && e.allProposersHaveSeen(r, horizon)
 	// Update the entry only if p still holds the promise. While the record was being read from disk, p may have
 	// been withdrawn and the same ballot promised to another proposer. That proposer never received this record,
 	// and must not be noted as having seen it (TestLateReadOfAReleasedPrepare).
 	if e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
-		e.sentFingerprint = readResultFingerprint(r, horizon)
+		e.sentFingerprint = fingerprintOfRecord(r, horizon)
 		e.sameSentToAll = earlierObsolete || earlierShown
 		e.sentAsExpired = p.FindsExpired && (earlierObsolete || e.sentAsExpired)
 		e.readPending = false
@@ -275,16 +275,16 @@ func (a *Acceptor) MarkRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 // allProposersHaveSeen reports whether every proposer with an unfinished ballot received r with its promise. e may
 // be nil.
 func (e *promiseEntry) allProposersHaveSeen(r *replica.Record, gcHorizon uint64) bool {
-	return e != nil && e.sameSentToAll && e.sentFingerprint == readResultFingerprint(r, gcHorizon)
+	return e != nil && e.sameSentToAll && e.sentFingerprint == fingerprintOfRecord(r, gcHorizon)
 }
 
-// readResultFingerprint returns a value by which to tell whether two reads of a key found the same record. Usually that
+// fingerprintOfRecord returns a value by which to tell whether two reads of a key found the same record. Usually that
 // is the record's dot, with two exceptions:
 //   - For an absent record it is the tombstone GC horizon. If the horizon moved between the reads, a delete may
 //     have been written and purged in between.
 //   - For a record with causal siblings it includes a hash of the record's structure, because two such records can
 //     differ and still have the same newest dot.
-func readResultFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
+func fingerprintOfRecord(r *replica.Record, horizon uint64) vclock.Dot {
 	switch {
 	case !r.Found() && defences.ShownHorizon:
 		return vclock.Dot{Stamp: horizon}
@@ -332,12 +332,12 @@ func isPromiseObsolete(ballot uint64, r *replica.Record, gcHorizon uint64) bool 
 func (a *Acceptor) WithdrawPrepare(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	if invariants.Enabled {
-		a.stopCheckingPromisesLocked(p.Token, func(promise promiseForAssertions, id uint64) bool {
+		a.stopCheckingPromisesLocked(p.Token, func(promise trackedPromise, id uint64) bool {
 			return promise.key == p.Key && id == p.ID
 		})
 	}
 	var decisions []prepareDecision
-	if e := first.find(p.Key); e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
+	if e := first.findInList(p.Key); e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
 		e.ballot = e.prevBallot
 		decisions = a.endLeaseLocked(now, e)
 	} else if e != nil {
@@ -456,7 +456,7 @@ func (a *Acceptor) LeaseEndSignal(token uint64, key []byte, now func() time.Time
 	}
 	first, mu := a.lockShard(token)
 	defer mu.Unlock()
-	e := first.find(string(key))
+	e := first.findInList(string(key))
 	if e == nil || !now().Before(e.leasedUntil) {
 		return nil
 	}
@@ -505,7 +505,7 @@ func (a *Acceptor) AssessReadUncertainty(sweepCount, token uint64, key []byte, r
 	}
 	if a.ranges[tokenRangeIndex(token)].entries.Load() > 0 {
 		first, mu := a.lockShard(token)
-		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
+		if e := first.findInList(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allProposersHaveSeen(r, horizon)
 			// Check for a proposer that may have crashed halfway through its write. The current proposer counts as
 			// alive while its lease lasts. The previous proposer's promise must be obsolete, because that promise
@@ -543,7 +543,7 @@ func (a *Acceptor) IsLeased(token uint64, key string) bool {
 	}
 	first, mu := a.lockShard(token)
 	defer mu.Unlock()
-	e := first.find(key)
+	e := first.findInList(key)
 	return e != nil && e.leasedUntil.After(a.shards[token>>(64-shardBits)].leasesCheckedAt)
 }
 
@@ -689,7 +689,7 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 	a.sweepCount.Add(1)
 	for _, p := range promises {
 		first, mu := a.lockShard(p.Token)
-		e := first.find(p.Key)
+		e := first.findInList(p.Key)
 		if e != nil && e.ballot == p.Ballot && len(e.waiting) == 0 {
 			storeMax(&a.ranges[tokenRangeIndex(p.Token)].maxForgotten, e.ballot)
 			a.endLeaseLocked(now, e)
@@ -697,7 +697,7 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 			if invariants.Enabled && a.PromisedBallotForRange(p.Token) < p.Ballot {
 				// The assertions keep their own list of promises. Remove this promise there too, since it is no
 				// longer binding.
-				a.stopCheckingPromisesLocked(p.Token, func(promise promiseForAssertions, _ uint64) bool {
+				a.stopCheckingPromisesLocked(p.Token, func(promise trackedPromise, _ uint64) bool {
 					return promise.key == p.Key
 				})
 			}

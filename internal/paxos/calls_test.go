@@ -151,7 +151,7 @@ func (s *search) decideCausal(write uint16, f PrepareResult) choice {
 	case f.Floor.Less(own):
 		including := f.MergeCausalWrite(s.sets[write], VersionOf(s.first))
 		return choice{replace: &including}
-	case f.OriginatesFromWrite(own):
+	case f.ValueOriginatesFromWrite(own):
 		return choice{}
 	}
 	return choice{result: anew}

@@ -13,21 +13,21 @@ import (
 
 func FuzzDecodePrepare(f *testing.F) {
 	q, p := replica.Request{To: 1, Epoch: 2, Stamp: 3, Key: []byte(key)}, Prepare{Ballot: 4, ID: 5, Lease: time.Millisecond}
-	whole := p.Append(q.AppendRead(nil))
+	whole := p.AppendToReadRequest(q.AppendRead(nil))
 	_, decoded, err := DecodePrepare(whole)
 	require.NoError(f, err)
 	require.Equal(f, Prepare{Key: key, Token: ring.Token(key), Ballot: 4, ID: 5, Lease: time.Millisecond}, decoded)
 	for n := range len(whole) + 1 {
 		f.Add(whole[:n])
 	}
-	f.Add((&Prepare{Lease: -1}).Append(q.AppendRead(nil)))
+	f.Add((&Prepare{Lease: -1}).AppendToReadRequest(q.AppendRead(nil)))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		q, p, err := DecodePrepare(b)
 		if err != nil {
 			return
 		}
 		require.True(t, 0 <= p.Lease && p.Lease <= MaxLease)
-		_, again, err := DecodePrepare(p.Append(q.AppendRead(nil)))
+		_, again, err := DecodePrepare(p.AppendToReadRequest(q.AppendRead(nil)))
 		require.NoError(t, err)
 		require.Equal(t, p, again)
 	})

@@ -259,17 +259,17 @@ func HasOnlyDeletesAndReproposals(set vclock.Set) bool {
 	})
 }
 
-// WithoutCopiesOfSeenValues removes from set the Paxos copies of the values that a writer has seen. Paxos
+// WithoutReproposalsOfSeenValues removes from set the Paxos copies of the values that a writer has seen. Paxos
 // copies a value to a new dot when it proposes the value again. A causal write that replaces the original would
 // otherwise leave the copy behind as a sibling.
-func WithoutCopiesOfSeenValues(set vclock.Set, seen vclock.Version) vclock.Set {
+func WithoutReproposalsOfSeenValues(set vclock.Set, seen vclock.Version) vclock.Set {
 	if paxosSiblingIndex(set) >= 0 && defences.SeenSeals {
-		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isCopyOfSeenValue(s, seen) })
+		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isReproposalOfSeenValue(s, seen) })
 	}
 	return set
 }
 
-func isCopyOfSeenValue(s vclock.Sibling, seen vclock.Version) bool {
+func isReproposalOfSeenValue(s vclock.Sibling, seen vclock.Version) bool {
 	return s.Dot.Strong() && seen.Contains(ToClientSibling(s).Dot)
 }
 
@@ -279,8 +279,8 @@ func isCopyOfSeenValue(s vclock.Sibling, seen vclock.Version) bool {
 // It also returns the version that the writer should pass as seen when it writes again. That version covers a
 // re-proposed sibling only if the writer has seen the sibling.
 func ApplyCausalWrite(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
-	next, version := WithoutCopiesOfSeenValues(set, seen).Replace(seen, value)
-	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isCopyOfSeenValue(s, version) }) {
+	next, version := WithoutReproposalsOfSeenValues(set, seen).Replace(seen, value)
+	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isReproposalOfSeenValue(s, version) }) {
 		version = vclock.Version{Past: seen.Past, Own: value.Dot}
 	}
 	return next, version

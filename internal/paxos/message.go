@@ -22,14 +22,14 @@ const MaxLease = time.Second
 
 const prepareBytes = 3 * 8
 
-// Append adds p to an encoded read request.
-func (p *Prepare) Append(request []byte) []byte {
+// AppendToReadRequest adds p to an encoded read request.
+func (p *Prepare) AppendToReadRequest(request []byte) []byte {
 	request = binary.LittleEndian.AppendUint64(request, p.Ballot)
 	request = binary.LittleEndian.AppendUint64(request, p.ID)
 	return binary.LittleEndian.AppendUint64(request, uint64(p.Lease))
 }
 
-// DecodePrepare decodes a message built by Prepare.Append. The request's key aliases b, and the prepare's key is a
+// DecodePrepare decodes a message built by Prepare.AppendToReadRequest. The request's key aliases b, and the prepare's key is a
 // copy.
 func DecodePrepare(b []byte) (replica.Request, Prepare, error) {
 	if len(b) < prepareBytes {

@@ -115,7 +115,7 @@ func (f *PrepareResult) headerForNextRecordWithBuffer(buf []AppliedWriteReceipt)
 }
 
 // BuildNoOpRecord returns a record that proposes the values in f again under f's ballot. Callers see no change of value
-// or version. HasEnoughTimestampsToRepropose must be true.
+// or version. IsBallotHighEnoughToRepropose must be true.
 func (f *PrepareResult) BuildNoOpRecord() vclock.Set {
 	h := f.headerForNextRecord()
 	// If the key is absent, propose a tombstone with the zero version. Readers treat that as an absent key too.
@@ -166,13 +166,13 @@ func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 	return noOp
 }
 
-// AddBackCausalSiblings returns the proposed record together with the causal siblings that it replaces. The proposer
+// KeepReplacedCausalSiblings returns the proposed record together with the causal siblings that it replaces. The proposer
 // sends this form first, and removes the siblings only after Paxos has chosen the record
 // (rule: replace-when-chosen).
 //
 // A causal write may exist at only one owner. If a proposal replaced it there and then lost to another ballot, the
 // write would be gone everywhere.
-func (f *PrepareResult) AddBackCausalSiblings(record vclock.Set) vclock.Set {
+func (f *PrepareResult) KeepReplacedCausalSiblings(record vclock.Set) vclock.Set {
 	if f.Chosen || !defences.Beside {
 		// A majority holds the replaced siblings, so there is no need to add them back. Even if this proposal
 		// loses, a higher ballot will find them.
@@ -192,10 +192,10 @@ func (f *PrepareResult) AddBackCausalSiblings(record vclock.Set) vclock.Set {
 	return record
 }
 
-// HasEnoughTimestampsToRepropose reports whether f's ballot is high enough to re-propose the values in f.
+// IsBallotHighEnoughToRepropose reports whether f's ballot is high enough to re-propose the values in f.
 // Re-proposing gives each sibling a new dot. Each dot needs a distinct timestamp, above the newest write in f and
 // no higher than the ballot.
-func (f *PrepareResult) HasEnoughTimestampsToRepropose() bool {
+func (f *PrepareResult) IsBallotHighEnoughToRepropose() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
 
@@ -218,19 +218,19 @@ func (f *PrepareResult) encodeSibling(h *ValueHeader, v vclock.Sibling) vclock.S
 	return vclock.Sibling{Dot: WriteIDForBallot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
 }
 
-// OriginatesFromWrite reports whether the given non-Paxos write is the origin of the key's current value. Either that
+// ValueOriginatesFromWrite reports whether the given non-Paxos write is the origin of the key's current value. Either that
 // write is still the newest value, or an unbroken series of Paxos writes began by reading it.
-func (f *PrepareResult) OriginatesFromWrite(writeID vclock.Dot) bool {
+func (f *PrepareResult) ValueOriginatesFromWrite(writeID vclock.Dot) bool {
 	return f.headerForNextRecord().Since == writeID
 }
 
-// MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write writeID, which has since been
+// PaxosMayHaveReadCausalWrite reports whether a Paxos write may have read the causal write writeID, which has since been
 // overwritten.
 //
 // The Paxos header records only the newest sibling that Paxos read (ValueHeader.Since). If that sibling is newer
 // than writeID, Paxos may have read both, and the result is true. It is also true if f has no header. Use
-// OriginatesFromWrite to check whether that sibling is writeID itself.
-func (f *PrepareResult) MayHaveReadCausalWrite(writeID vclock.Dot) bool {
+// ValueOriginatesFromWrite to check whether that sibling is writeID itself.
+func (f *PrepareResult) PaxosMayHaveReadCausalWrite(writeID vclock.Dot) bool {
 	return !hasPaxosHeader(f.Set) || writeID.Less(f.headerForNextRecord().Since)
 }
 
@@ -244,7 +244,7 @@ func (f *PrepareResult) MayIncludeWriteNewerThan(writeID vclock.Dot) bool {
 // replaces every value that its author has seen, even if Paxos has since re-proposed the value under a new dot. The
 // caller must propose the returned record with BuildNoOpRecord.
 func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) vclock.Set {
-	return WithoutCopiesOfSeenValues(vclock.Join(f.Set, write), seen)
+	return WithoutReproposalsOfSeenValues(vclock.Join(f.Set, write), seen)
 }
 
 // HasLostCausalWrite reports whether the value of the causal write writeID has vanished: f's history lists the

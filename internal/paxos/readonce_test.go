@@ -34,7 +34,7 @@ func TestSearchReadOnce(t *testing.T) {
 			case "newer":
 				above[m.owner] = newer
 			case "write":
-				if !a.VoteOrReject(token, write, above[m.owner], clock).IsZero() {
+				if !a.AckOrRejectWrite(token, write, above[m.owner], clock).IsZero() {
 					objections++
 				}
 				if m.owner == 0 && above[0].IsZero() { // the read finds it there

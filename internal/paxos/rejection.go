@@ -140,7 +140,7 @@ func (v *recentVotes) has(token uint64, writeID vclock.Dot) bool {
 	return has
 }
 
-// PrefetchVoteCacheLine loads the cache line that VoteOrReject will need for writeID. It helps if that call follows within
+// PrefetchVoteCacheLine loads the cache line that AckOrRejectWrite will need for writeID. It helps if that call follows within
 // microseconds.
 func (a *Acceptor) PrefetchVoteCacheLine(token uint64, writeID vclock.Dot) {
 	if !writeID.Strong() {
@@ -200,19 +200,19 @@ func (a *Acceptor) MarkWriteReceivedIndirectly(token uint64, writeID vclock.Dot)
 	}
 }
 
-// VoteOrReject decides whether the owner acknowledges the given client write. Owners store a write before they vote
+// AckOrRejectWrite decides whether the owner acknowledges the given client write. Owners store a write before they vote
 // on it, so a rejection does not undo the write. If the owner holds a later write to the key, the argument newer is
 // that write's ID. Otherwise it is zero.
 //
 // A zero result acknowledges the write. Any other result rejects it, and a retry needs a higher timestamp than the
 // result. A rejection is either the later write's ID or a Paxos ballot. If it is a ballot, the coordinator must
 // check before a retry whether a Paxos write has already read the rejected write.
-func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now func() time.Time) (rejection vclock.Dot) {
-	var promisesBeforeVote map[promiseForAssertions]uint64
+func (a *Acceptor) AckOrRejectWrite(token uint64, writeID, newer vclock.Dot, now func() time.Time) (rejection vclock.Dot) {
+	var promisesBeforeVote map[trackedPromise]uint64
 	if invariants.Enabled {
 		// Copy the promises now for the assertion below. VoteOnWrite may grant a new promise to a waiting proposer, and
 		// this write is not bound by that later promise.
-		promisesBeforeVote = a.promisesForAssertions(token)
+		promisesBeforeVote = a.copyTrackedPromises(token)
 	}
 	promise := a.VoteOnWrite(token, writeID, now)
 	if !defences.Votes {
@@ -279,11 +279,11 @@ type writeConflict struct {
 	seenByPaxos, seenThroughRepair WriteVisibility
 }
 
-// A conflictResponse says how an owner answers a conflicting write.
-type conflictResponse uint8
+// A writeConflictResponse says how an owner answers a conflicting write.
+type writeConflictResponse uint8
 
 const (
-	repeatVote conflictResponse = iota
+	repeatVote writeConflictResponse = iota
 	rejectWithWrite
 	rejectWithBallot // reject because of a Paxos ballot, and say whether readers could have seen the write
 )
@@ -297,7 +297,7 @@ const (
 //  3. The delete reaches B and C, which reject it. A retry would delete the other client's lock.
 //
 // B and C therefore answer WasVisible. TestObjectionDecision covers each case below.
-func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
+func (f writeConflict) chooseResponse() (writeConflictResponse, WriteVisibility) {
 	if f.isPaxosWrite {
 		// If the proposed value was never readable at this owner, say so. The proposer needs this fact to retry
 		// without applying its change twice. The stored record cannot tell the proposer, because a newer put erases

@@ -33,18 +33,18 @@ func TestObjection(t *testing.T) {
 	} {
 		a := new(Acceptor)
 		c.before(a)
-		require.Equal(t, c.want, a.VoteOrReject(token, write, c.newer, clock), name)
+		require.Equal(t, c.want, a.AckOrRejectWrite(token, write, c.newer, clock), name)
 	}
 
 	a, accept := new(Acceptor), WriteIDForBallot(ballotOf(1))
-	require.Equal(t, SupersededUnseen, DecodeWriteVisibility(a.VoteOrReject(token, accept, later, clock)))
+	require.Equal(t, SupersededUnseen, DecodeWriteVisibility(a.AckOrRejectWrite(token, accept, later, clock)))
 	causal := vclock.Dot{Stamp: later.Stamp, Actor: 9}
-	require.Equal(t, WriteIDForBallot(above), a.VoteOrReject(token, accept, causal, clock), "it stands beside a causal write")
+	require.Equal(t, WriteIDForBallot(above), a.AckOrRejectWrite(token, accept, causal, clock), "it stands beside a causal write")
 	a.MarkWriteReceivedIndirectly(token, accept)
-	require.Equal(t, WriteIDForBallot(above), a.VoteOrReject(token, accept, later, clock), "it may have been read here")
+	require.Equal(t, WriteIDForBallot(above), a.AckOrRejectWrite(token, accept, later, clock), "it may have been read here")
 	a = new(Acceptor)
 	a.SetRestartTimestamp(accept.Stamp)
-	require.Equal(t, WriteIDForBallot(above), a.VoteOrReject(token, accept, later, clock), "or before the start")
+	require.Equal(t, WriteIDForBallot(above), a.AckOrRejectWrite(token, accept, later, clock), "or before the start")
 	require.Equal(t, NeverVisible, DecodeWriteVisibility(later), "version 0.3.0 does not tell of the ballots in between")
 }
 
@@ -68,10 +68,10 @@ func TestOvertakenWriteIsLost(t *testing.T) {
 func TestAVoteIsRepeatedUntilAStrongWriteIsBuiltOnIt(t *testing.T) {
 	var a Acceptor
 	write, later := vclock.Dot{Stamp: ballotOf(1) + 1, Actor: 4}, vclock.Dot{Stamp: ballotOf(3) + 1, Actor: 8}
-	require.Zero(t, a.VoteOrReject(token, write, vclock.Dot{}, clock))
-	require.Zero(t, a.VoteOrReject(token, write, later, clock))
+	require.Zero(t, a.AckOrRejectWrite(token, write, vclock.Dot{}, clock))
+	require.Zero(t, a.AckOrRejectWrite(token, write, later, clock))
 	a.MarkParentWrite(token, write)
-	require.Equal(t, WasVisible, DecodeWriteVisibility(a.VoteOrReject(token, write, later, clock)))
+	require.Equal(t, WasVisible, DecodeWriteVisibility(a.AckOrRejectWrite(token, write, later, clock)))
 }
 
 func TestTracesTellWritesOfOneStampApart(t *testing.T) {
@@ -89,7 +89,7 @@ func TestTracesTellWritesOfOneStampApart(t *testing.T) {
 func TestObjectionDecision(t *testing.T) {
 	for name, c := range map[string]struct {
 		facts  writeConflict
-		answer conflictResponse
+		answer writeConflictResponse
 		use    WriteVisibility
 	}{
 		"a put came first":                {writeConflict{superseded: true}, rejectWithWrite, NeverVisible},

@@ -6,16 +6,16 @@ import (
 )
 
 // FingerprintOfRecord returns a short identifier by which two owners can check that they hold the same record for a key.
-func FingerprintOfRecord(r *replica.Record) vclock.Dot { return readResultFingerprint(r, 0) }
+func FingerprintOfRecord(r *replica.Record) vclock.Dot { return fingerprintOfRecord(r, 0) }
 
-// MayOpenBallotExtendTTL reports whether an unfinished Paxos ballot could still revive the expired record r
+// CanPendingBallotExtendTTL reports whether an unfinished Paxos ballot could still revive the expired record r
 // (rule: read-expiry). A proposer that read r before it expired may be about to extend its TTL.
 //
 // Before reading r, the caller must load horizon, the tombstone GC horizon, and get sweepCount from
 // PromiseSweepCount. The count reveals whether any promises have been discarded since.
-func (a *Acceptor) MayOpenBallotExtendTTL(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
+func (a *Acceptor) CanPendingBallotExtendTTL(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
 	first, mu := a.lockShard(token)
-	e := first.find(string(key))
+	e := first.findInList(string(key))
 	isOpen := e != nil && !isPromiseObsolete(e.ballot, r, horizon)
 	foundExpired := e.allProposersHaveSeen(r, horizon) && e.sentAsExpired
 	mu.Unlock()

@@ -110,10 +110,10 @@ func hasPaxosSiblingWithVersion(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && ToClientSibling(s).Dot == d })
 }
 
-// HasCausalWriteMissedBallot reports whether the causal write in writeRecord was made without seeing the highest
+// IsCausalWriteUnawareOfBallot reports whether the causal write in writeRecord was made without seeing the highest
 // Paxos ballot in ownerRecord (rule: missed-ballot). The ballot counts even if its value is gone from ownerRecord,
 // because other owners may still hold that value.
-func HasCausalWriteMissedBallot(writeRecord, ownerRecord vclock.Set) bool {
+func IsCausalWriteUnawareOfBallot(writeRecord, ownerRecord vclock.Set) bool {
 	ballot := highestBallot(ownerRecord.History)
 	if i := paxosSiblingIndex(ownerRecord); i >= 0 {
 		// The highest ballot may have been pruned from the version vector. Also check the sibling that Paxos wrote,

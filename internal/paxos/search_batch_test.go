@@ -197,7 +197,7 @@ func (s *search) conclude(r *batch) (record vclock.Set, step BatchAction) {
 		r.found.SetValuesToPropose(*r.replace)
 	}
 	facts := BatchSummary{HasWrites: r.draft.HasWrite(), CanSkipAccept: !r.expire && r.replace == nil,
-		HasTimestampsForNoOp: r.found.HasEnoughTimestampsToRepropose(), MustDeleteExpired: r.expire}
+		HasTimestampsForNoOp: r.found.IsBallotHighEnoughToRepropose(), MustDeleteExpired: r.expire}
 	for _, out := range r.outcomes {
 		facts.CanSkipAccept = facts.CanSkipAccept && out.proposal.CanSkipAccept(&r.found, s.calls[out.call].kind == get)
 	}

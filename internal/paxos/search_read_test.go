@@ -133,7 +133,7 @@ func (s *search) writeBack(w *world, c, i int) bool {
 	}
 	if s.records[sending].Causal && defences.MissedBallots {
 		doubts := s.doubts(w, *o)
-		if doubts.Contested || doubts.Missed || HasCausalWriteMissedBallot(s.sets[sending], s.sets[o.record]) {
+		if doubts.Contested || doubts.Missed || IsCausalWriteUnawareOfBallot(s.sets[sending], s.sets[o.record]) {
 			return false
 		}
 	}
@@ -192,7 +192,7 @@ func (s *search) confirmExpiry(w *world, c, i int) (ok bool) {
 	o := &w.owners[i]
 	o.watermark = true
 	s.with(o, func(a *Acceptor) {
-		mayRenew := a.MayOpenBallotExtendTTL(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
+		mayRenew := a.CanPendingBallotExtendTTL(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
 		ok = o.record == w.calls[c].sending && !mayRenew
 	})
 	isIncoming := w.epoch == 1 && i > 2

@@ -25,14 +25,14 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 			o.used |= s.traced(w, a, r)
 		}
 		if k.phase == accepting || !r.Causal {
-			voted = a.VoteOrReject(token, r.Dot, newer, clock).IsZero()
+			voted = a.AckOrRejectWrite(token, r.Dot, newer, clock).IsZero()
 			// Clear the vote, because all owners in all states share this acceptor.
 			a.votes.slot(hashWrite(token, r.Dot)).Store(0)
 			return
 		}
 		open := a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key),
 			&s.records[o.record], w.horizonIf(o.recorded), clock).Any()
-		voted = (!open || !defences.CausalVotes) && !HasCausalWriteMissedBallot(s.sets[k.sending], s.sets[o.record])
+		voted = (!open || !defences.CausalVotes) && !IsCausalWriteUnawareOfBallot(s.sets[k.sending], s.sets[o.record])
 	})
 	if o.answers[c].given = true; w.isMajority(w.gave(c)) {
 		s.chosen(w, c)

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-func counterFieldNamed(name string) crdt.Field { return crdt.Field{Name: name, Kind: crdt.CounterKind} }
-func registerFieldNamed(name string) crdt.Field {
+func newCounterField(name string) crdt.Field { return crdt.Field{Name: name, Kind: crdt.CounterKind} }
+func newRegisterField(name string) crdt.Field {
 	return crdt.Field{Name: name, Kind: crdt.RegisterKind}
 }
 
@@ -31,21 +31,21 @@ func FieldNames(hash crdt.State) []string {
 
 // HasField reports whether the hash has a field with the given name.
 func HasField(hash crdt.State, name string) bool {
-	_, isRegister := hash.Field(registerFieldNamed(name))
-	_, isCounter := hash.Field(counterFieldNamed(name))
+	_, isRegister := hash.Field(newRegisterField(name))
+	_, isCounter := hash.Field(newCounterField(name))
 	return isRegister || isCounter
 }
 
 // FieldValue returns a field's value, which must not be modified. It is nil only if the field does not exist.
 // FieldValue returns crdt.ErrOverflow if concurrent additions have taken a counter out of range.
 func FieldValue(hash crdt.State, name string) ([]byte, error) {
-	if register, ok := hash.Field(registerFieldNamed(name)); ok {
+	if register, ok := hash.Field(newRegisterField(name)); ok {
 		if newest := register.Values()[0]; newest != nil {
 			return newest, nil
 		}
 		return []byte{}, nil
 	}
-	counter, ok := hash.Field(counterFieldNamed(name))
+	counter, ok := hash.Field(newCounterField(name))
 	if !ok {
 		return nil, nil
 	}
@@ -61,24 +61,24 @@ func FieldValue(hash crdt.State, name string) ([]byte, error) {
 func AppendSet(dst []crdt.Mutation, hash crdt.State, name string, value []byte) []crdt.Mutation {
 	n, isCount := crdt.ParseCount(value)
 	if !isCount {
-		dst = appendRemoval(dst, hash, counterFieldNamed(name))
-		return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: registerFieldNamed(name), Value: value})
+		dst = appendRemoval(dst, hash, newCounterField(name))
+		return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: newRegisterField(name), Value: value})
 	}
-	dst = appendRemoval(dst, hash, registerFieldNamed(name))
-	counter, _ := hash.Field(counterFieldNamed(name))
+	dst = appendRemoval(dst, hash, newRegisterField(name))
+	counter, _ := hash.Field(newCounterField(name))
 	old, err := counter.Count()
 	differenceOverflows := (n-old < n) != (old > 0)
 	if err != nil || differenceOverflows {
-		dst = appendRemoval(dst, hash, counterFieldNamed(name))
+		dst = appendRemoval(dst, hash, newCounterField(name))
 		old = 0
 	}
-	return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: counterFieldNamed(name), Delta: n - old})
+	return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: newCounterField(name), Delta: n - old})
 }
 
 // AppendDelete appends the mutations that delete a field of hash.
 func AppendDelete(dst []crdt.Mutation, hash crdt.State, name string) []crdt.Mutation {
-	dst = appendRemoval(dst, hash, counterFieldNamed(name))
-	return appendRemoval(dst, hash, registerFieldNamed(name))
+	dst = appendRemoval(dst, hash, newCounterField(name))
+	return appendRemoval(dst, hash, newRegisterField(name))
 }
 
 func appendRemoval(dst []crdt.Mutation, hash crdt.State, f crdt.Field) []crdt.Mutation {

@@ -36,7 +36,7 @@ type peerRepairState struct {
 	// requested tracks the repair of writes that this node is known to have missed. routine tracks periodic
 	// anti-entropy. They are separate because missed writes are urgent: the node is not ready until it has them.
 	requested, routine antiEntropyPass
-	deletes            missedDeletesProgress
+	deletes            missedDeletesFetchProgress
 	// harmlessDifferences remembers the partitions whose checksums differed although their records were equal. For
 	// each, it stores the peer's checksum minus this node's. The partition need not be compared again until that
 	// number changes.
@@ -53,7 +53,7 @@ type peerRepairState struct {
 func (r *Repair) catchUpLoop() {
 	all := map[uint64]*peerRepairState{}
 	for nextRunAt := run.Now().Add(catchUpInterval + r.store.Self.TimerJitter()); !r.life.Stopped(); {
-		purpose := r.awaitNextCatchUp(nextRunAt)
+		purpose := r.awaitNextAntiEntropyRun(nextRunAt)
 		nextRunAt = run.Now().Add(catchUpInterval)
 		v := r.cluster.View()
 		if v == nil || r.store.Loading.PendingPartitions() != nil || r.life.Stopped() {
@@ -82,12 +82,12 @@ func (r *Repair) catchUpLoop() {
 	}
 }
 
-// awaitNextCatchUp sleeps until the next anti-entropy run is due, normally at nextRunAt, and returns the reason for
+// awaitNextAntiEntropyRun sleeps until the next anti-entropy run is due, normally at nextRunAt, and returns the reason for
 // the run.
 //
 // It wakes early after a recovery from data loss, because the node stays unhealthy until it has fetched the writes
 // that it missed meanwhile.
-func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
+func (r *Repair) awaitNextAntiEntropyRun(nextRunAt time.Time) ExchangePurpose {
 	for !r.cluster.HasComparedClockWithPeers() && r.life.SleepUnlessStopped(viewRetryDelay) {
 		// Anti-entropy selects records by timestamp, so wait until this node's clock has been checked against its
 		// peers.
@@ -97,7 +97,7 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 	if err != nil {
 		return OnDemand
 	}
-	r.life.SleepUnlessStopped(min(r.requests.timeUntilOldEnoughToRepair(r.newestTimestampToCompare()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
+	r.life.SleepUnlessStopped(min(r.requests.timeUntilAllAreRepairable(r.newestTimestampToCompare()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
 	return afterRecovery
 }
 
@@ -107,7 +107,7 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 	x := &peer.requested
 	if x.isDone() {
 		cutoff := r.newestTimestampToCompare()
-		due := r.partitionsWithMatchingRequest(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
+		due := r.partitionsToRepairWhere(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
 		*x = antiEntropyPass{remaining: ExchangeChunk{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
 	}
 	if x.isDone() {
@@ -154,7 +154,7 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 	// its writes may have reached only one of the two nodes so far.
 	first := v.Ring.Partition(x.remaining.From)
 	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.PartitionsSharedWith(peer.uid)).Without(r.store.Damage.IncompletePartitions())
-	unequal, found := r.findMismatchedPartitions(v, peer.uid, ahead, r.newestTimestampToCompare()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
+	unequal, found := r.findMismatchedPartitions(v, peer.uid, ahead, r.newestTimestampToCompare()-r.store.Sums.TimeBucketWidth(), peer.harmlessDifferences)
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
@@ -253,7 +253,7 @@ func omitsPartitionSharedWithPeer(v *cluster.View, chunk ExchangeChunk, shared r
 
 // antiEntropyPeers returns the sorted UIDs of the live members with which this node can run anti-entropy.
 func (r *Repair) antiEntropyPeers(v *cluster.View) (uids []uint64) {
-	if v.Self < 0 || !r.cluster.ServesReadsInOwnCentre() || !defences.Exchange {
+	if v.Self < 0 || !r.cluster.IsReadableFromOwnDataCentre() || !defences.Exchange {
 		return nil
 	}
 	for i := range v.Nodes {
@@ -346,9 +346,9 @@ func (rs *repairRequests) markRepairedFromPeer(partitions ring.Set, uid, cutoff 
 	}
 }
 
-// timeUntilOldEnoughToRepair returns how long to wait until anti-entropy can repair all missed writes. Anti-entropy
+// timeUntilAllAreRepairable returns how long to wait until anti-entropy can repair all missed writes. Anti-entropy
 // ignores very recent writes, and cutoff is the newest timestamp that it would compare right now.
-func (rs *repairRequests) timeUntilOldEnoughToRepair(cutoff uint64) time.Duration {
+func (rs *repairRequests) timeUntilAllAreRepairable(cutoff uint64) time.Duration {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	last := cutoff
@@ -360,13 +360,13 @@ func (rs *repairRequests) timeUntilOldEnoughToRepair(cutoff uint64) time.Duratio
 
 // PartitionsAwaitingRepair returns the partitions in which this node has missed writes that it has not repaired yet.
 func (r *Repair) PartitionsAwaitingRepair() ring.Set {
-	return r.partitionsWithMatchingRequest(func(int, repairRequest) bool { return true })
+	return r.partitionsToRepairWhere(func(int, repairRequest) bool { return true })
 }
 
 // PartitionsBehindOwnDataCentre returns the partitions in which this node may lack writes that other owners in its data
 // centre have. Unlike PartitionsAwaitingRepair, it ignores writes that the whole data centre missed.
 func (r *Repair) PartitionsBehindOwnDataCentre() ring.Set {
-	return r.partitionsWithMatchingRequest(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
+	return r.partitionsToRepairWhere(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
 
 // needsCrossDataCentreRepair reports whether the given peer is in another data centre, and this node has yet to
@@ -377,7 +377,7 @@ func (r *Repair) needsCrossDataCentreRepair(v *cluster.View, uid uint64) bool {
 	due := func(p int, n repairRequest) bool {
 		return v.PartitionsSharedWith(uid).Has(p) && !slices.Contains(n.compared, uid)
 	}
-	return n != nil && !n.Near && r.partitionsWithMatchingRequest(due).Len() > 0
+	return n != nil && !n.Near && r.partitionsToRepairWhere(due).Len() > 0
 }
 
 // markCaughtUpWithDataCentre records which partitions have caught up with the local data centre. A partition has
@@ -395,7 +395,7 @@ func (rs *repairRequests) markCaughtUpWithDataCentre(v *cluster.View) {
 	}
 }
 
-func (r *Repair) partitionsWithMatchingRequest(keep func(int, repairRequest) bool) ring.Set {
+func (r *Repair) partitionsToRepairWhere(keep func(int, repairRequest) bool) ring.Set {
 	place := r.store.Place()
 	if place == nil {
 		return nil
@@ -459,7 +459,7 @@ func (r *Repair) removeFinishedRepairRequests() {
 	defer r.requests.saving.Unlock()
 	v := r.cluster.View()
 	r.requests.markCaughtUpWithDataCentre(v)
-	partitions := r.partitionsWithMatchingRequest(func(p int, n repairRequest) bool {
+	partitions := r.partitionsToRepairWhere(func(p int, n repairRequest) bool {
 		if !v.Held.Has(p) {
 			return true
 		}

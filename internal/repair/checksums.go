@@ -51,15 +51,15 @@ func (r *Repair) findMismatchedPartitions(
 		for i, own := range slices.Collect(slices.Chunk(open, chunk)) {
 			switch offset := theirs[i].Minus(totalChecksum(own)); {
 			case offset == knownDifferences.total(own):
-				addPartitions(equal, own)
+				addPartitionsToSet(equal, own)
 			case offset == sums.Sum{}:
-				addPartitions(equal, own)
-				knownDifferences.remove(own)
+				addPartitionsToSet(equal, own)
+				knownDifferences.deletePartitions(own)
 			case chunk > 1:
 				differing = append(differing, own...)
 			default:
 				newDifferences[own[0].Partition] = offset
-				knownDifferences.remove(own)
+				knownDifferences.deletePartitions(own)
 			}
 		}
 		open = differing
@@ -74,7 +74,7 @@ func (o checksumDifferences) total(chunk []store.PartitionChecksum) (sum sums.Su
 	return sum
 }
 
-func (o checksumDifferences) remove(chunk []store.PartitionChecksum) {
+func (o checksumDifferences) deletePartitions(chunk []store.PartitionChecksum) {
 	for _, s := range chunk {
 		delete(o, s.Partition)
 	}
@@ -87,8 +87,8 @@ func totalChecksum(chunk []store.PartitionChecksum) (sum sums.Sum) {
 	return sum
 }
 
-func addPartitions(set ring.Set, chunk []store.PartitionChecksum) {
-	for _, s := range chunk {
+func addPartitionsToSet(set ring.Set, checksums []store.PartitionChecksum) {
+	for _, s := range checksums {
 		set.Add(s.Partition)
 	}
 }
@@ -99,8 +99,8 @@ func (r *Repair) requestChecksums(
 	v *cluster.View, uid uint64, localSums []store.PartitionChecksum, upTo uint64, groupSize int,
 ) (theirs []sums.Sum, err error) {
 	partitions := v.Ring.NewSet()
-	addPartitions(partitions, localSums)
-	q := replica.AskSums{To: uid, Epoch: v.Number, Stamp: r.store.Clock.Now(), UpTo: upTo, Chunk: uint32(groupSize), Partitions: partitions}
+	addPartitionsToSet(partitions, localSums)
+	q := replica.AskSums{To: uid, Epoch: v.Number, Stamp: r.store.Clock.TimestampForMessage(), UpTo: upTo, Chunk: uint32(groupSize), Partitions: partitions}
 	msg := q.Append(nil)
 	a := r.cluster.AskWhileMemberIsUp(uid, v.Number, replica.OpExchange, msg, r.requestDeadline())
 	r.Counts.Bytes.Add(uint64(len(msg) + len(a.Body)))

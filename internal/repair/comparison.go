@@ -153,8 +153,8 @@ func (c *replicaComparison) reportGCLagToThrottle() {
 	}
 }
 
-// workDeadline returns the time at which to stop working on one message. Remaining work goes into the next message.
-func (c *replicaComparison) workDeadline() time.Time {
+// deadlineForOneMessage returns the time at which to stop working on one message. Remaining work goes into the next message.
+func (c *replicaComparison) deadlineForOneMessage() time.Time {
 	if c.routine && c.repair.store.Throttle.IsBusyWithClients() {
 		return run.Now().Add(c.repair.life.MaxRequest / routineTimeDivisor)
 	}
@@ -238,7 +238,7 @@ func (c *replicaComparison) lowestGCHorizon() vclock.Dot {
 func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDigests, read int, err error) {
 	horizon := c.lowestGCHorizon()
 	timer := throttlePauseTimer{resumedAt: run.Now()}
-	until := c.workDeadline()
+	until := c.deadlineForOneMessage()
 	var last uint64 // the previous record's token
 	if c.routine && c.repair.store.Throttle.IsBusyWithClients() && c.Hi-c.Lo > maxRoutineTokens {
 		c.Hi = c.Lo + maxRoutineTokens

@@ -279,7 +279,7 @@ func (x *outgoingExchange) openSession(requested ring.Set) (own recordDigests, o
 		if err != nil {
 			return nil, opened, err
 		}
-		q := replica.OpenExchange{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), From: x.repair.store.Self.UID,
+		q := replica.OpenExchange{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.TimestampForMessage(), From: x.repair.store.Self.UID,
 			Above: x.aboveHorizon, Rest: x.purpose == recoverFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cutoff,
 			Count: uint64(len(own)), Floors: x.encodeGCHorizons(x.horizons), Partitions: requested}
 		opened, err = cluster.DecodeAnswer(x.callPeer(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened)
@@ -388,25 +388,25 @@ const (
 // verifyLoop compares all records, however old, with each peer once a day. This detects data that a disk has lost,
 // which the checksums computed at write time cannot. It is a separate loop because a full comparison may take days.
 func (r *Repair) verifyLoop() {
-	type fullComparison struct {
+	type dailyAntiEntropyPass struct {
 		antiEntropyPass
 		due time.Time
 	}
-	all := map[uint64]*fullComparison{}
+	all := map[uint64]*dailyAntiEntropyPass{}
 	draw := r.store.Self.Rand(run.MixBits(r.store.Self.Actor))
 	for r.life.SleepUnlessStopped(verifyPoll + r.store.Self.TimerJitter()) {
 		v := r.cluster.View()
 		if v == nil || r.store.Loading.PendingPartitions() != nil {
 			continue
 		}
-		maps.DeleteFunc(all, func(uid uint64, _ *fullComparison) bool { return v.PartitionsSharedWith(uid) == nil })
+		maps.DeleteFunc(all, func(uid uint64, _ *dailyAntiEntropyPass) bool { return v.PartitionsSharedWith(uid) == nil })
 		for _, uid := range r.antiEntropyPeers(v) {
 			if all[uid] == nil {
-				all[uid] = &fullComparison{due: run.Now().Add(time.Duration(draw.Int64N(int64(verifyEvery))))}
+				all[uid] = &dailyAntiEntropyPass{due: run.Now().Add(time.Duration(draw.Int64N(int64(verifyEvery))))}
 			}
 			x := all[uid]
 			if x.isDone() && run.Now().After(x.due) {
-				*x = fullComparison{
+				*x = dailyAntiEntropyPass{
 					antiEntropyPass{remaining: ExchangeChunk{Partitions: v.PartitionsSharedWith(uid)}}, run.Now().Add(verifyEvery),
 				}
 			}

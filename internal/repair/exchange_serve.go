@@ -147,7 +147,7 @@ func (c *replicaComparison) hasLostOwnership() bool {
 func (s *incomingSession) compareRecordVersions(theirs []replica.TokenVersions) (encodedReply []byte, _ error) {
 	m := replica.ExchangeMissing{Reply: s.repair.store.ReplyHeader(replica.OK)}
 	timer := throttlePauseTimer{resumedAt: run.Now()}
-	until := s.workDeadline()
+	until := s.deadlineForOneMessage()
 	size := 0
 	// Always answer the first token, regardless of time and size, so that the exchange makes progress.
 	for i, t := range theirs {

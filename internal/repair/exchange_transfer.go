@@ -99,7 +99,7 @@ func (x *outgoingExchange) maxTokensPerRequest() int {
 func (x *outgoingExchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err error) {
 	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
 	timer := throttlePauseTimer{resumedAt: run.Now()}
-	until := x.workDeadline()
+	until := x.deadlineForOneMessage()
 	for ; n < len(tokens) && len(msg) < maxVersionBytes; n++ {
 		if n > 0 && !run.Now().Before(until) {
 			break
@@ -167,7 +167,7 @@ func (x *outgoingExchange) storeRecords(records []replica.KeyRecord) (storedCoun
 // unsent keys. It stops at the deadline, but always sends the keys at firstToken to guarantee progress.
 func (x *outgoingExchange) sendRecords(keys [][]byte, firstToken uint64, deadline time.Time) (unsent [][]byte, err error) {
 	for len(keys) > 0 && (lsm.Token(keys[0]) == firstToken || !run.Now().After(deadline)) {
-		b := replica.Batch{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Exchanged: true, Session: x.session}
+		b := replica.Batch{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.TimestampForMessage(), Exchanged: true, Session: x.session}
 		b.Records, keys, err = x.readBatch(keys)
 		if err != nil {
 			return nil, err
@@ -197,7 +197,7 @@ func (x *outgoingExchange) sendRecords(keys [][]byte, firstToken uint64, deadlin
 // because it could otherwise never be sent.
 func (x *outgoingExchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [][]byte, err error) {
 	size := 0
-	until := x.workDeadline()
+	until := x.deadlineForOneMessage()
 	for ; len(keys) > 0 && len(records) < replica.BatchRecords; keys = keys[1:] {
 		if size > 0 && !run.Now().Before(until) {
 			break
@@ -234,7 +234,7 @@ func (x *outgoingExchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 		if i < 0 || horizon.IsZero() || !defences.HealDrop {
 			continue
 		}
-		q := replica.Request{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Key: key}
+		q := replica.Request{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.TimestampForMessage(), Key: key}
 		there, err := cluster.DecodeAnswer(x.callPeerWithAdaptiveTimeout(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
 		if err != nil {
 			return err

@@ -23,8 +23,8 @@ const (
 	deleteFetchPauseFactor = 4
 )
 
-// A missedDeletesProgress tracks the progress of a node with a full disk in fetching missed deletes from one peer.
-type missedDeletesProgress struct {
+// A missedDeletesFetchProgress tracks the progress of a node with a full disk in fetching missed deletes from one peer.
+type missedDeletesFetchProgress struct {
 	antiEntropyPass
 	took time.Duration // time spent on the fetch so far
 }
@@ -34,7 +34,7 @@ type missedDeletesProgress struct {
 func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) {
 	x := &peer.deletes
 	if !r.store.Engine().Refuses() {
-		*x = missedDeletesProgress{}
+		*x = missedDeletesFetchProgress{}
 		return
 	}
 	began := run.Now()
@@ -43,8 +43,8 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 	}
 	if x.isDone() {
 		shared := v.PartitionsSharedWith(peer.uid).Without(r.store.Damage.IncompletePartitions())
-		unequal, _ := r.findMismatchedPartitions(v, peer.uid, shared, r.newestTimestampToCompare()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
-		*x = missedDeletesProgress{antiEntropyPass: antiEntropyPass{remaining: ExchangeChunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
+		unequal, _ := r.findMismatchedPartitions(v, peer.uid, shared, r.newestTimestampToCompare()-r.store.Sums.TimeBucketWidth(), peer.harmlessDifferences)
+		*x = missedDeletesFetchProgress{antiEntropyPass: antiEntropyPass{remaining: ExchangeChunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
 	for x.canContinueNow() && run.Since(began) < catchUpInterval {
 		r.exchangeNextChunk(&x.antiEntropyPass, peer.uid)
@@ -59,7 +59,7 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 // free no space. If time runs out, it lowers x.Hi so that the exchange covers only the tokens checked so far.
 func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (present []uint64, err error) {
 	timer := throttlePauseTimer{resumedAt: run.Now()}
-	until := x.workDeadline()
+	until := x.deadlineForOneMessage()
 	for i, token := range tokens {
 		if i > 0 && !run.Now().Before(until) {
 			x.Hi = tokens[i-1]

@@ -104,7 +104,7 @@ func (r *Repair) recoverLostData() (retryAfter time.Duration) {
 		// timestamp that comes from this node's clock.
 		return recoveryRetryDelay
 	}
-	if err := r.prepareRecovery(v); err != nil {
+	if err := r.prepareLocalStateForRecovery(v); err != nil {
 		r.warnOfFailedRecovery("kvstore: the healing of lost data cannot begin yet", damage.IncompletePartitions().Len(), err)
 		return recoveryRetryDelay
 	}
@@ -143,8 +143,8 @@ func (r *Repair) recoverLostData() (retryAfter time.Duration) {
 	return 0
 }
 
-// prepareRecovery does the part of a recovery that needs no other node.
-func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
+// prepareLocalStateForRecovery does the part of a recovery that needs no other node.
+func (r *Repair) prepareLocalStateForRecovery(v *cluster.View) (err error) {
 	damage := &r.store.Damage
 	loss := damage.LossUnderRecovery()
 	if damage.HasLostDataSince(loss) {
@@ -231,7 +231,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 		partitions:  g.Partitions,
 		horizonKept: horizonKept,
 	})
-	horizons, err := r.fetchFromSources(f)
+	horizons, err := r.fetchLostPartitions(f)
 	if horizonKept {
 		// Keep this node's tombstone GC horizons. checkGCHorizonsMatchPeer has verified that all sources have the
 		// same ones.

@@ -50,9 +50,9 @@ func (f *recoveryAttempt) isSameRecoveryAs(other *recoveryAttempt) bool {
 	return sameLoss && f.horizonKept == other.horizonKept && sameSources && samePartitions
 }
 
-// fetchFromSources runs anti-entropy with each source. It returns each partition's lowest tombstone GC horizon
+// fetchLostPartitions runs anti-entropy with each source. It returns each partition's lowest tombstone GC horizon
 // among the sources with intact data, or zero horizons if there is no such source.
-func (r *Repair) fetchFromSources(f *recoveryAttempt) (gcHorizons []vclock.Dot, _ error) {
+func (r *Repair) fetchLostPartitions(f *recoveryAttempt) (gcHorizons []vclock.Dot, _ error) {
 	for sources := slices.Concat(f.damaged, f.intact); f.sourcesDone < len(sources); f.sourcesDone++ {
 		chunk := ExchangeChunk{Purpose: recoverFromIntact, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
 		if !f.isCurrentSourceIntact() {

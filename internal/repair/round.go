@@ -92,10 +92,10 @@ func (r *Repair) runDueGCRounds(nextIdleGroup *int) (untilNextRun time.Duration)
 		case err != nil && !r.life.Stopped():
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
-		case r.gcHorizonIfIdle(v, g) != 0 || g.Partitions.Overlaps(v.InMove):
+		case r.gcHorizonIfPartitionsIdle(v, g) != 0 || g.Partitions.Overlaps(v.InMove):
 			// Do nothing in this case. Partitions that are idle or being rebalanced do not need an early next
 			// round.
-		case r.roundSizes.isLimited(g):
+		case r.roundSizes.hasLimitFor(g):
 			leftOut.Store(true)
 		default:
 			rose.Store(true)
@@ -125,9 +125,9 @@ func (r *Repair) awaitHintedHandoff() {
 	}
 }
 
-// ReplicaSetsToCoordinate returns the replica sets for which this node coordinates tombstone GC. In each set, the
+// ReplicaSetsToRunGCFor returns the replica sets for which this node coordinates tombstone GC. In each set, the
 // coordinator is the owner with the lowest UID.
-func (r *Repair) ReplicaSetsToCoordinate(v *cluster.View) []cluster.Group {
+func (r *Repair) ReplicaSetsToRunGCFor(v *cluster.View) []cluster.Group {
 	return slices.DeleteFunc(slices.Clone(v.Groups()), func(g cluster.Group) bool { return g.Owners[0] != r.store.Self.UID })
 }
 
@@ -329,7 +329,7 @@ func (r *Repair) chooseGCHorizon(v *cluster.View, m replica.RoundStep) (uint64, 
 // repeated.
 func (r *Repair) RequestGCRoundStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
 	m.To = uid
-	m.Stamp = r.store.Clock.Now()
+	m.Stamp = r.store.Clock.TimestampForMessage()
 	if uid == r.store.Self.UID {
 		reply := r.performGCRoundStep(&m, r.requestDeadline())
 		return reply, errs.FromStatus(reply.Status)
@@ -426,13 +426,13 @@ const (
 // replicaSetsDueForGC returns the replica sets that get a tombstone GC round now: all sets with new writes or
 // expired data, and a few idle sets in rotation.
 func (r *Repair) replicaSetsDueForGC(v *cluster.View, nextIdleGroup *int) (due []cluster.Group) {
-	groups := r.ReplicaSetsToCoordinate(v)
+	groups := r.ReplicaSetsToRunGCFor(v)
 	first := *nextIdleGroup
 	idle := 0
 	for i := range groups {
 		at := (first + i) % len(groups)
 		switch g := groups[at]; {
-		case r.gcHorizonIfIdle(v, g) == 0:
+		case r.gcHorizonIfPartitionsIdle(v, g) == 0:
 			due = append(due, g)
 		case idle < max(idleRoundsPerInterval, len(groups)/maxIdleIntervals+1):
 			due = append(due, g)
@@ -443,9 +443,9 @@ func (r *Repair) replicaSetsDueForGC(v *cluster.View, nextIdleGroup *int) (due [
 	return due
 }
 
-// gcHorizonIfIdle returns the current tombstone GC horizon of g's partitions if they are idle. It returns 0 if the
+// gcHorizonIfPartitionsIdle returns the current tombstone GC horizon of g's partitions if they are idle. It returns 0 if the
 // horizon should advance because of recent writes or expired data.
-func (r *Repair) gcHorizonIfIdle(v *cluster.View, g cluster.Group) (horizonOrZero uint64) {
+func (r *Repair) gcHorizonIfPartitionsIdle(v *cluster.View, g cluster.Group) (horizonOrZero uint64) {
 	last, before := r.recentHorizons.minAcrossPartitions(v, g.Partitions)
 	raisedTwiceSinceLastWrite := before > r.store.Clock.MaxPossibleWriteStamp()
 	if raisedTwiceSinceLastWrite && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
@@ -457,7 +457,7 @@ func (r *Repair) gcHorizonIfIdle(v *cluster.View, g cluster.Group) (horizonOrZer
 // runPeriodicGCRound advances the tombstone GC horizon of g's partitions. If they have no new writes, it only
 // compares their replicas.
 func (r *Repair) runPeriodicGCRound(v *cluster.View, g cluster.Group) error {
-	if horizon := r.gcHorizonIfIdle(v, g); horizon != 0 {
+	if horizon := r.gcHorizonIfPartitionsIdle(v, g); horizon != 0 {
 		return r.runGCRound(v, g, horizon)
 	}
 	if err := r.RunGCRound(v, g); err != nil {
@@ -526,8 +526,8 @@ func (r *Repair) partitionsForNextGCRound(v *cluster.View, g cluster.Group) ring
 	return v.Ring.NewSet(list[:size]...)
 }
 
-// isLimited reports whether the last tombstone GC round of g may have left partitions out for lack of time.
-func (s *gcRoundSizeLimits) isLimited(g cluster.Group) bool {
+// hasLimitFor reports whether the last tombstone GC round of g may have left partitions out for lack of time.
+func (s *gcRoundSizeLimits) hasLimitFor(g cluster.Group) bool {
 	s.Lock()
 	defer s.Unlock()
 	return s.byOwners[hashOwnerUIDs(g.Owners)] != 0

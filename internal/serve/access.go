@@ -24,15 +24,15 @@ func (s *Server) Authenticator() transport.Keeper { return clientAuthenticator{s
 
 type clientAuthenticator struct{ *access.Authorizer }
 
-func (k clientAuthenticator) Admit(v transport.Visitor) any {
+func (k clientAuthenticator) Admit(connectingClient transport.Visitor) any {
 	var caller access.Caller
-	switch from, admin := originOf(v.Addr), v.Role == transport.RoleAdmin; {
-	case v.Role == transport.RoleGrantee:
-		caller = k.WithToken(from, v.Token)
-	case v.Token != "":
+	switch from, admin := originOf(connectingClient.Addr), connectingClient.Role == transport.RoleAdmin; {
+	case connectingClient.Role == transport.RoleGrantee:
+		caller = k.WithToken(from, connectingClient.Token)
+	case connectingClient.Token != "":
 		caller = k.Trusted(from, admin)
 	default:
-		caller = k.WithoutToken(from, v.Certificate, admin)
+		caller = k.WithoutToken(from, connectingClient.Certificate, admin)
 	}
 	if !caller.Admitted() {
 		return nil

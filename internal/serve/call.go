@@ -45,9 +45,9 @@ type clientCall struct {
 	timerless run.TimerlessContext
 }
 
-// workDeadline returns the time by which the node must finish the call, which is slightly before the client's
+// executionDeadline returns the time by which the node must finish the call, which is slightly before the client's
 // deadline.
-func (c *clientCall) workDeadline(now time.Time) time.Time {
+func (c *clientCall) executionDeadline(now time.Time) time.Time {
 	left := c.timeLeft(now)
 	return now.Add(min(left-min(left/marginDivisor, maxMargin), c.server.life.MaxRequest))
 }
@@ -77,12 +77,12 @@ func (c *clientCall) execute() wire.Reply {
 		return errorReply(errClosing)
 	}
 	defer s.calls.Leave()
-	c.timerless = run.TimerlessContext{Context: s.life.Context(), Until: c.workDeadline(now)}
+	c.timerless = run.TimerlessContext{Context: s.life.Context(), Until: c.executionDeadline(now)}
 	if c.q.Op.IsRead() {
 		c.timerless.Context = c.conn.ctx // Cancel reads when the client disconnects.
 	}
 	var ctx context.Context = &c.timerless
-	if c.needsTimer(now) {
+	if c.needsDeadlineTimer(now) {
 		timed, cancel := context.WithDeadline(c.timerless.Context, c.timerless.Until)
 		defer cancel()
 		ctx = timed
@@ -97,15 +97,15 @@ func (c *clientCall) execute() wire.Reply {
 	p := c.runInSession(ctx, s.node.Answer)
 	if c.q.Op == wire.Get && p.Err == nil {
 		c.conn.updateValueSizeEstimate(p.Item.Size())
-		answerSetContainsIfAsked(&c.q, &p)
+		maybeAnswerSetMembership(&c.q, &p)
 	}
 	c.redactConflictError(p.Err)
 	return p
 }
 
-// needsTimer reports whether the call's context needs its own timer to enforce the deadline. Without a timer, the
+// needsDeadlineTimer reports whether the call's context needs its own timer to enforce the deadline. Without a timer, the
 // call relies on the coordinator's periodic deadline checks.
-func (c *clientCall) needsTimer(now time.Time) bool {
+func (c *clientCall) needsDeadlineTimer(now time.Time) bool {
 	switch c.q.Op {
 	case wire.Get, wire.Write:
 		return false
@@ -133,13 +133,13 @@ func (c *clientCall) runInSession(ctx context.Context, work func(context.Context
 // reply sends p to the client. It waits if the connection's send queue is full.
 func (c *clientCall) reply(p wire.Reply) {
 	if !tryReply(c.responder, &p) {
-		c.replyAfterBlockedCalls(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
+		c.awaitTurnAndReply(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
 	}
 }
 
-// replyAfterBlockedCalls waits for this call's turn to use the connection's full send queue, and then calls the
+// awaitTurnAndReply waits for this call's turn to use the connection's full send queue, and then calls the
 // given function. It gives up when the client disconnects, at the client's deadline, or after MaxRequest.
-func (c *clientCall) replyAfterBlockedCalls(reply func(context.Context)) {
+func (c *clientCall) awaitTurnAndReply(reply func(context.Context)) {
 	c.conn.blockedReplies.Add(1)
 	defer c.conn.blockedReplies.Add(-1)
 	ctx, cancel := context.WithTimeout(c.conn.ctx, min(c.deadline.Sub(run.Now()), c.server.life.MaxRequest))

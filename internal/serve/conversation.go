@@ -115,7 +115,7 @@ func (t *multiStepCall) replyAndAwaitNextRequest(ctx context.Context, p wire.Rep
 	case t.unanswered = <-t.steps:
 	case <-ctx.Done():
 		t.unanswered = nil
-		err = run.ContextErr(ctx)
+		err = run.TranslateContextErr(ctx)
 	case <-time.After(stepIdleTimeout):
 		t.unanswered = nil
 		err = errCallAbandoned
@@ -147,7 +147,7 @@ func (t *multiStepCall) runSteps(ctx context.Context) wire.Reply {
 		return p
 	}
 	// The first request's deadline also applies to all later steps.
-	ctx, cancel := context.WithDeadline(ctx, t.workDeadline(now))
+	ctx, cancel := context.WithDeadline(ctx, t.executionDeadline(now))
 	defer cancel()
 	size := t.size
 	return t.runInSession(ctx, func(ctx context.Context, q *wire.Request) wire.Reply {

@@ -24,11 +24,11 @@ const (
 	maxReadBytesPerConn = 32 << 20
 	// maxBytesPerRead limits the memory reserved for one read call.
 	maxBytesPerRead = 8 << 20
-	// maxShortReadsPerConn is how many small reads of one connection run concurrently. A small read is the first
+	// maxSmallReadsPerConn is how many small reads of one connection run concurrently. A small read is the first
 	// page of a key group's scan, or a GetMany on a connection whose recent values were small.
-	maxShortReadsPerConn = 16
-	// maxBytesPerShortRead limits the memory reserved for a read whose result is expected to be small.
-	maxBytesPerShortRead = maxReadBytesPerConn / maxShortReadsPerConn
+	maxSmallReadsPerConn = 16
+	// maxBytesPerSmallRead limits the memory reserved for a read whose result is expected to be small.
+	maxBytesPerSmallRead = maxReadBytesPerConn / maxSmallReadsPerConn
 	// initialSizeEstimate is the value size, in bytes, that is assumed for the first reads of a new connection.
 	initialSizeEstimate = 1 << 20
 	// minSizeEstimate is the smallest value size, in bytes, that is assumed when memory is reserved for a read.
@@ -46,7 +46,7 @@ const (
 // again afterwards.
 func (c *clientCall) serveRead() {
 	if c.conn.blockedReplies.Load() > 0 || !c.readAndTryReply() {
-		c.replyAfterBlockedCalls(c.readAndReplyWithRetry)
+		c.awaitTurnAndReply(c.readAndReplyWithRetry)
 	}
 }
 
@@ -101,7 +101,7 @@ func (c *clientCall) freeReply(p *wire.Reply) {
 // returns false if the memory does not become available in time.
 func (c *clientCall) tryReserveReadMemory() bool {
 	var err error
-	c.reserved, err = c.conn.readBudget.Acquire(c.conn.ctx, c.workDeadline(run.Now()), c.estimatedReadBytes)
+	c.reserved, err = c.conn.readBudget.Acquire(c.conn.ctx, c.executionDeadline(run.Now()), c.estimatedReadBytes)
 	return err == nil
 }
 
@@ -116,11 +116,11 @@ func (c *clientCall) estimatedReadBytes() int64 {
 	limit := int64(maxBytesPerRead)
 	switch {
 	case c.q.IsStartOfKeyGroupScan():
-		return maxBytesPerShortRead
+		return maxBytesPerSmallRead
 	case c.q.Op == wire.Scan:
 		return maxBytesPerRead
 	case valueBytes == minSizeEstimate:
-		limit = maxBytesPerShortRead
+		limit = maxBytesPerSmallRead
 	}
 	return min(int64(max(len(c.q.Entries), 1))*valueBytes, limit)
 }
@@ -185,9 +185,9 @@ func (c *clientCall) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	return page.Reply
 }
 
-// answerSetContainsIfAsked handles a Get request q that only asks whether a set contains an element (see wire.Contains). It
+// maybeAnswerSetMembership handles a Get request q that only asks whether a set contains an element (see wire.Contains). It
 // removes the set from the reply p, and stores the answer in p.Number.
-func answerSetContainsIfAsked(q *wire.Request, p *wire.Reply) {
+func maybeAnswerSetMembership(q *wire.Request, p *wire.Reply) {
 	element, asked := bytes.CutPrefix(q.Value, []byte(wire.Contains))
 	if !asked || !p.Item.Found || p.Item.Siblings != nil {
 		return

@@ -154,7 +154,7 @@ func (s *Server) Handle(r *transport.Request) {
 		if it, ok := s.node.Peek(q.Key, q.Level); ok {
 			from.updateValueSizeEstimate(it.Size())
 			p := wire.Reply{Result: wire.Result{Item: it}}
-			answerSetContainsIfAsked(&q, &p)
+			maybeAnswerSetMembership(&q, &p)
 			if tryReply(r.Responder, &p) {
 				return
 			}
@@ -253,7 +253,7 @@ func (c *clientCall) serveLayoutLongPoll() {
 		wait := until.Sub(run.Now())
 		layout.Clock = s.clock.id
 		layout.Watches = true
-		layout.ShortReads = maxShortReadsPerConn
+		layout.ShortReads = maxSmallReadsPerConn
 		// Only clients with access to all keys may combine separate calls into one request. Otherwise one denied
 		// key would fail the other calls too.
 		layout.Bundles = layout.Bundles && c.conn.caller.HasAll()

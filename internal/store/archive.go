@@ -77,13 +77,13 @@ func (h *RetentionPin) LoadFromDisk() (lastArchivedSegment ArchivedSegment) {
 // may not be archived yet, so compactions must keep them.
 func (h *RetentionPin) PinnedPosition() *ArchivePosition { return h.position.Load() }
 
-// CapturePosition returns the position to which the pin can advance once all writes so far are archived. The
+// CaptureArchivePosition returns the position to which the pin can advance once all writes so far are archived. The
 // position holds the current tombstone GC horizons. Capture it before an upload, and fill in its ArchivedSegment
 // afterwards.
 //
-// CapturePosition returns nil while the node is missing data. Such a node may have lost tombstones permanently, and
+// CaptureArchivePosition returns nil while the node is missing data. Such a node may have lost tombstones permanently, and
 // an incremental backup needs all of them.
-func (h *RetentionPin) CapturePosition() *ArchivePosition {
+func (h *RetentionPin) CaptureArchivePosition() *ArchivePosition {
 	s := h.store
 	p := &ArchivePosition{ArchivedSegment: ArchivedSegment{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
 	if s.Damage.IncompletePartitions().Len() > 0 {
@@ -178,9 +178,9 @@ func (s *Store) SetWriteObserver(observer func(lsm.Record)) {
 // AwaitPendingWrites waits until every write accepted so far has been passed to the observers or has failed.
 func (s *Store) AwaitPendingWrites() { _ = s.tree.ApplySync(nil) }
 
-// AwaitWriteObservers waits until every write begun so far has been passed to the observers or has failed. Unlike
+// AwaitAllStartedWrites waits until every write begun so far has been passed to the observers or has failed. Unlike
 // AwaitPendingWrites, it includes writes that ApplyWrite has yet to hand to the storage engine.
-func (s *Store) AwaitWriteObservers() error {
+func (s *Store) AwaitAllStartedWrites() error {
 	s.changing.Lock()
 	s.barrier.Drain()
 	s.changing.Unlock()

@@ -99,7 +99,7 @@ func toPublicBackupError(ctx context.Context, err error) error {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return run.ContextErr(ctx)
+		return run.TranslateContextErr(ctx)
 	case errors.Is(err, lsm.ErrInvalid):
 		return errs.FromEngine(err)
 	case errors.Is(err, lsm.ErrLocked):
@@ -293,9 +293,9 @@ func (s *Store) convertBackupToNodeDir() error {
 	return nil
 }
 
-// ClearStartedFromBackup durably clears the flag which says that the node was started from a backup. Call it once
+// ClearStartedFromBackupFlag durably clears the flag which says that the node was started from a backup. Call it once
 // the node has checked its data against the cluster.
-func (s *Store) ClearStartedFromBackup() error {
+func (s *Store) ClearStartedFromBackupFlag() error {
 	if s.Keys.Get(keyFromBackup) == nil {
 		return nil
 	}
@@ -332,13 +332,13 @@ func NewestByEpoch(dirs []*DirSummary) *DirSummary {
 	return slices.MaxFunc(dirs, func(a, b *DirSummary) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
 }
 
-// OwnedPartitions returns the partitions that can be restored from backup c. newest is the most recent of the
-// backups being restored.
+// RestorablePartitions returns the partitions that can be restored from backup c. newestBackup is the most recent of
+// the backups being restored.
 //
 // It omits the partitions that later gained an owner without a data transfer, as happens when a node joins an empty
 // cluster. Those partitions must have been empty by then, so any earlier data that c holds for them is obsolete.
-func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
-	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
+func (c *DirSummary) RestorablePartitions(newestBackup *DirSummary) ring.Set {
+	return c.Place.Owned.Without(newestBackup.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newestBackup.Chain))
 }
 
 // loadDirSummary describes a data directory on which no node is running. As a side effect, it sets s.place from the

@@ -130,7 +130,7 @@ func pruneBackupSeries(fsys vfs.FS, all []series.Backup, keep int, inc *Incremen
 		inc.warnf("%s is kept as well, since all later backups may lack data", all[best].Dir)
 	}
 	for i := len(all) - 1; i >= keep; i-- {
-		if i == best || !series.BackupExistsUnopened(fsys, all[i].Dir) {
+		if i == best || !series.BackupExistsAndIsUnused(fsys, all[i].Dir) {
 			// Keep the newest complete backup. Also skip a directory that is no longer a backup. The list may be
 			// hours old, and an operator may since have renamed the directory or started a node in it.
 			continue

@@ -71,7 +71,7 @@ func TestNoteThatStaysMakesNoCopy(t *testing.T) {
 	for _, want := range []bool{true, false} {
 		copied, err := Open(s.life, cfg)
 		require.NoError(t, err)
-		require.NoError(t, errors.Join(copied.ClearStartedFromBackup(), copied.Close(), writeMetadata(cfg.FS, cfg.Dir, note)))
+		require.NoError(t, errors.Join(copied.ClearStartedFromBackupFlag(), copied.Close(), writeMetadata(cfg.FS, cfg.Dir, note)))
 		require.Equal(t, want, copied.Self.FromBackup)
 	}
 }

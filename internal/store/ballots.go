@@ -223,10 +223,10 @@ func (b *PaxosPromises) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
 	}
-	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
+	return b.AckOrRejectWrite(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// overwriteToReportToReader decides how to answer a read repair of the write d. If d has been overwritten on this
+// newerWriteToReport decides how to answer a read repair of the write d. If d has been overwritten on this
 // node, newer identifies the overwriting write. That dot is returned if d's coordinator may still retry d, and zero
 // otherwise. A nonzero result tells the reader not to count this node towards the repair.
 //
@@ -234,13 +234,13 @@ func (b *PaxosPromises) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.
 //  1. One read returns d's value, and a second read returns the newer value.
 //  2. The original request to write d reaches this node late, and is rejected.
 //  3. The coordinator retries d with a higher timestamp, and a third read returns d's value again.
-func (b *PaxosPromises) overwriteToReportToReader(token uint64, d, newer vclock.Dot) vclock.Dot {
+func (b *PaxosPromises) newerWriteToReport(token uint64, d, newer vclock.Dot) vclock.Dot {
 	retryClass := paxos.RetryClassOfWrite(d)
 	mayBeStampedAgain := !d.Strong() && retryClass != paxos.LowLevel
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
 		return vclock.Dot{}
 	}
-	if b.store.isPastClientTimeout(d) || !b.MayRejectWrite(token, d, retryClass == paxos.Final) {
+	if b.store.isOlderThanClientTimeout(d) || !b.MayRejectWrite(token, d, retryClass == paxos.Final) {
 		return vclock.Dot{}
 	}
 	return newer

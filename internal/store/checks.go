@@ -9,7 +9,7 @@ import (
 )
 
 // This file holds assertions for simulation tests. They compare a replica's replies with the history of its writes,
-// which the simulation keeps in a global map (invariants.GhostState). Call them only if invariants.Enabled is set.
+// which the simulation keeps in a global map (invariants.SimulationFacts). Call them only if invariants.Enabled is set.
 // They do nothing outside simulations.
 
 // A writeID identifies one write to one key.
@@ -18,23 +18,23 @@ type writeID struct {
 	dot   vclock.Dot
 }
 
-// These types are the keys under which simulation tests record the history of writes (see invariants.GhostState).
+// These types are the keys under which simulation tests record the history of writes (see invariants.SimulationFacts).
 type (
-	// writeSubmittedFact records that some node has submitted the write to its WAL.
-	writeSubmittedFact writeID
+	// writeSubmittedEvent records that some node has submitted the write to its WAL.
+	writeSubmittedEvent writeID
 	// valueHashMapKey is the key under which a simulation records the hash of a write's value, to check that all
 	// replicas receive the same value.
 	valueHashMapKey writeID
-	// writeWasNewestFact records that a write was at some point the newest version at an owner.
-	writeWasNewestFact struct {
+	// writeBecameNewestEvent records that a write was at some point the newest version at an owner.
+	writeBecameNewestEvent struct {
 		store *Store
 		writeID
 	}
-	// paxosBuiltOnWriteFact records that a Paxos write was computed from this plain write's value, and became the
+	// paxosBuiltOnWriteEvent records that a Paxos write was computed from this plain write's value, and became the
 	// newest version at a replica.
-	paxosBuiltOnWriteFact writeWasNewestFact
-	// supersededOnArrivalFact records that a replica already had a newer version of the key when the write arrived.
-	supersededOnArrivalFact writeWasNewestFact
+	paxosBuiltOnWriteEvent writeBecameNewestEvent
+	// supersededOnArrivalEvent records that a replica already had a newer version of the key when the write arrived.
+	supersededOnArrivalEvent writeBecameNewestEvent
 	// newestWriteMapKey is the key under which a simulation records a replica's newest non-causal write to a token.
 	// Tracking starts afresh after each data loss or epoch change, because either may remove that write.
 	newestWriteMapKey struct {
@@ -48,7 +48,7 @@ type (
 // the map key under which it is recorded. The ID is zero if there was no write since the last epoch change or data
 // loss.
 func (s *Store) highestStoredDot(token uint64) (mapKey newestWriteMapKey, dot vclock.Dot) {
-	ghost := invariants.CurrentGhostState()
+	ghost := invariants.CurrentSimulationFacts()
 	place := s.Place()
 	if ghost == nil || place == nil {
 		return mapKey, dot
@@ -62,12 +62,12 @@ func (s *Store) highestStoredDot(token uint64) (mapKey newestWriteMapKey, dot vc
 // assertDotIsUnique asserts that no replica has received a different value under rec's write ID, or dot (invariant
 // I6). It is called before rec is written to the WAL.
 func (s *Store) assertDotIsUnique(w *WriteBatch, rec *lsm.Record) {
-	ghost := invariants.CurrentGhostState()
+	ghost := invariants.CurrentSimulationFacts()
 	if ghost == nil {
 		return
 	}
 	write := writeID{rec.Token, rec.Max}
-	ghost.RecordFact(writeSubmittedFact(write))
+	ghost.RecordFact(writeSubmittedEvent(write))
 	if w.Source != replica.Fresh || rec.Kind == lsm.Causal {
 		return
 	}
@@ -75,31 +75,31 @@ func (s *Store) assertDotIsUnique(w *WriteBatch, rec *lsm.Record) {
 	first, _ := ghost.LoadOrStore(valueHashMapKey(write), content)
 	invariants.Check(first == content, "one-dot", "%q has two values under the dot %v", string(rec.Key), rec.Max)
 	if _, highest := s.highestStoredDot(rec.Token); rec.Max.Less(highest) {
-		ghost.RecordFact(supersededOnArrivalFact{s, write})
+		ghost.RecordFact(supersededOnArrivalEvent{s, write})
 	}
 }
 
-// assertReplyMatchesHistory asserts that this replica's reply to a write agrees with the history of writes that the
+// assertWriteReplyIsTruthful asserts that this replica's reply to a write agrees with the history of writes that the
 // simulation has recorded. It must not read rec.Key, whose memory may have been reused since rec was stored.
-func (s *Store) assertReplyMatchesHistory(w *WriteBatch, rec *lsm.Record, accepted acceptedRecord, answer vclock.Dot) {
-	ghost := invariants.CurrentGhostState()
+func (s *Store) assertWriteReplyIsTruthful(w *WriteBatch, rec *lsm.Record, accepted pendingWALRecord, answer vclock.Dot) {
+	ghost := invariants.CurrentSimulationFacts()
 	if ghost == nil {
 		return
 	}
-	here := writeWasNewestFact{s, writeID{rec.Token, rec.Max}}
+	here := writeBecameNewestEvent{s, writeID{rec.Token, rec.Max}}
 	if accepted.trackVisibility && rec.Kind != lsm.Causal && !s.Damage.NeedsRecovery() {
 		s.assertSupersedingVersionIsCorrect(ghost, rec)
 	}
 	if w.Source == replica.Fresh && answer.Strong() {
 		use := paxos.DecodeWriteVisibility(answer)
-		deniesBase := use == paxos.NeverVisible && ghost.HasFact(paxosBuiltOnWriteFact(here))
+		deniesBase := use == paxos.NeverVisible && ghost.HasFact(paxosBuiltOnWriteEvent(here))
 		invariants.Check(!deniesBase, "plain-once", "says that %v is unused, but has held a strong write that began with it", rec.Max)
 		deniesRecord := use == paxos.SupersededUnseen && ghost.HasFact(here)
 		invariants.Check(!deniesRecord, "receipts", "says that %v was overtaken, but has had it as its newest", rec.Max)
 	}
 	if rec.Newer.IsZero() {
 		ghost.RecordFact(here)
-		ghost.RecordFact(paxosBuiltOnWriteFact{s, writeID{rec.Token, accepted.parent}})
+		ghost.RecordFact(paxosBuiltOnWriteEvent{s, writeID{rec.Token, accepted.parent}})
 	}
 	name, highest := s.highestStoredDot(rec.Token)
 	if rec.Kind != lsm.Causal && name.generation == w.checksums.generation && highest.Less(rec.Max) {
@@ -110,13 +110,13 @@ func (s *Store) assertReplyMatchesHistory(w *WriteBatch, rec *lsm.Record, accept
 // assertSupersedingVersionIsCorrect verifies rec.Newer, the field in which the engine reports a stored version that supersedes
 // rec. If the engine missed such a version, the replica would acknowledge a write that no read can see. If it
 // reported a version that does not exist, the coordinator would repeat a write that has already taken effect.
-func (s *Store) assertSupersedingVersionIsCorrect(ghost *invariants.GhostState, rec *lsm.Record) {
+func (s *Store) assertSupersedingVersionIsCorrect(ghost *invariants.SimulationFacts, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
-		late := ghost.HasFact(supersededOnArrivalFact{s, writeID{rec.Token, rec.Max}})
+		late := ghost.HasFact(supersededOnArrivalEvent{s, writeID{rec.Token, rec.Max}})
 		invariants.Check(!late, "superseded", "takes %v for its newest, but has stored a higher dot", rec.Max)
 		return
 	}
-	exists := ghost.HasFact(writeSubmittedFact{rec.Token, rec.Newer})
+	exists := ghost.HasFact(writeSubmittedEvent{rec.Token, rec.Newer})
 	invariants.Check(exists, "plain-once", "objects to %v with %v, which is no write of that key", rec.Max, rec.Newer)
 }
 

@@ -14,8 +14,8 @@ func (s *Store) EraseDeletedValues(ctx context.Context, o lsm.EraseOptions) erro
 	return errs.FromEngine(s.tree.Erase(ctx, o))
 }
 
-// DataDirSetAsideOnRejoin returns the directory to which this node moved its old data when it rejoined, or "" if there is none.
-func (s *Store) DataDirSetAsideOnRejoin() string {
+// PreRejoinDataDir returns the directory to which this node moved its old data when it rejoined, or "" if there is none.
+func (s *Store) PreRejoinDataDir() string {
 	dir := path.Join(s.cfg.Dir, setAsideDir)
 	if _, err := s.cfg.FS.Stat(dir); err != nil {
 		return ""

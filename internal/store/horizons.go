@@ -196,10 +196,10 @@ func (h *GCHorizons) saveLocked(partitions ring.Set) error {
 	return errs.FromEngine(keys.Set(changed...))
 }
 
-// classifyRecordByAge decides whether to store, ignore or reject a record of the partition, based on its age. Storing a
+// decideIfTooOldToStore decides whether to store, ignore or reject a record of the partition, based on its age. Storing a
 // very old record could resurrect a key whose tombstone has been purged. The caller must have registered its write
 // as in flight with Store.barrier.
-func (h *GCHorizons) classifyRecordByAge(partition int, rec *lsm.Record, from replica.Source) replica.Judgement {
+func (h *GCHorizons) decideIfTooOldToStore(partition int, rec *lsm.Record, from replica.Source) replica.Judgement {
 	if rec.Min.Stamp > h.currentTable().maxClosed.Load() || !defences.ClosedStamp {
 		return replica.Take
 	}
@@ -326,7 +326,7 @@ func (t *horizonTable) encodeAsKeyUpdates(partitions, reset ring.Set) (updates [
 		var b []byte
 		for q := first; q < end; q++ {
 			if invariants.Enabled {
-				t.assertTimestampsOrdered(q)
+				t.assertGCWatermarksOrdered(q)
 			}
 			recorded := t.gcHorizons[q].Load()
 			if reset.Has(q) {

@@ -15,10 +15,10 @@ import (
 // This file checks the invariants of tombstone GC under the build tag "invariants". It also defines
 // clusterWriteHistory, which records which node has which write. The checks in moves_checks.go use it too.
 
-// assertTimestampsOrdered asserts that, for partition p, purge limit <= GC horizon <= closed timestamp. In other
+// assertGCWatermarksOrdered asserts that, for partition p, purge limit <= GC horizon <= closed timestamp. In other
 // words, a tombstone is purged only once older writes are rejected. Otherwise a late write could resurrect the
 // deleted key.
-func (t *horizonTable) assertTimestampsOrdered(p int) {
+func (t *horizonTable) assertGCWatermarksOrdered(p int) {
 	purgeable := t.purgeable[p].Load()
 	recorded := t.gcHorizons[p].Load()
 	closed := t.closed[p].Load()
@@ -36,9 +36,9 @@ func (t *horizonTable) assertTimestampsOrdered(p int) {
 //  3. The put arrives. If A stored it, the key would be back.
 //
 // The test scenario lateHint in package repair reproduces it.
-func (w *WriteBatch) assertAbovePurgeHorizon(err error) {
+func (w *WriteBatch) assertAbovePurgeHorizon(writeErr error) {
 	s := w.store
-	isNew := err == nil && w.Source == replica.Fresh
+	isNew := writeErr == nil && w.Source == replica.Fresh
 	t := s.Horizons.currentTable()
 	for i := range w.accepted {
 		rec := &w.batch[i]
@@ -46,7 +46,7 @@ func (w *WriteBatch) assertAbovePurgeHorizon(err error) {
 			invariants.Check(false, "refuse-closed", "the write %v is stored, but tombstones are purged up to %d", rec.Max, purgeable)
 		}
 	}
-	if err != nil && !errors.Is(err, lsm.ErrUncertain) {
+	if writeErr != nil && !errors.Is(writeErr, lsm.ErrUncertain) {
 		return
 	}
 	s.withWriteHistory(s.Place(), func(_ *clusterWriteHistory, own *nodeWriteHistory) {
@@ -54,7 +54,7 @@ func (w *WriteBatch) assertAbovePurgeHorizon(err error) {
 			rec := &w.batch[i]
 			own.addStoredRecord(rec)
 			if isNew && own.store == s {
-				own.writes = append(own.writes, loggedWrite{rec.Token, rec.Max, w.checksums.generation})
+				own.writes = append(own.writes, writeHistoryEntry{rec.Token, rec.Max, w.checksums.generation})
 			}
 		}
 	})
@@ -96,7 +96,7 @@ func (h *GCHorizons) pruneWriteHistory(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	h.store.withWriteHistory(place, func(l *clusterWriteHistory, _ *nodeWriteHistory) {
 		for _, a := range l.nodes {
-			a.writes = slices.DeleteFunc(a.writes, func(w loggedWrite) bool {
+			a.writes = slices.DeleteFunc(a.writes, func(w writeHistoryEntry) bool {
 				return partitions.Has(place.Ring.Partition(w.token)) && w.dot.Stamp <= stamp
 			})
 		}
@@ -115,7 +115,7 @@ type clusterWriteHistory struct {
 type nodeWriteHistory struct {
 	store *Store // the Store that most recently opened the node's data directory
 	// writes holds the client writes that this process has stored and that are still above the GC horizon.
-	writes []loggedWrite
+	writes []writeHistoryEntry
 	// seen maps each token to an upper bound on the dots that the node has ever stored. Records streamed in bulk,
 	// as table blocks, are not tracked. They lie below the tombstone GC horizon, where nothing is checked.
 	seen map[uint64]vclock.Dot
@@ -124,7 +124,7 @@ type nodeWriteHistory struct {
 	received map[int]bool
 }
 
-type loggedWrite struct {
+type writeHistoryEntry struct {
 	token      uint64
 	dot        vclock.Dot
 	generation EpochAndLossCount
@@ -136,7 +136,7 @@ type writeHistoryMapKey struct{ cluster [16]byte }
 // withWriteHistory locks the simulated cluster's write history, and calls f with it and with this node's part of
 // it. It does nothing outside a simulation.
 func (s *Store) withWriteHistory(place *Place, f func(l *clusterWriteHistory, own *nodeWriteHistory)) {
-	ghost := invariants.CurrentGhostState()
+	ghost := invariants.CurrentSimulationFacts()
 	if ghost == nil {
 		return
 	}
@@ -164,16 +164,18 @@ func (a *nodeWriteHistory) addStoredRecord(rec *lsm.Record) {
 }
 
 // mayHaveWrite reports whether the node may have stored w or a newer write to the same key.
-func (a *nodeWriteHistory) mayHaveWrite(w loggedWrite) bool { return !a.seen[w.token].Less(w.dot) }
+func (a *nodeWriteHistory) mayHaveWrite(w writeHistoryEntry) bool {
+	return !a.seen[w.token].Less(w.dot)
+}
 
 // stillHasWrite reports whether the node is sure to still have w, because it has lost no data since it stored w.
-func (a *nodeWriteHistory) stillHasWrite(w loggedWrite) bool {
+func (a *nodeWriteHistory) stillHasWrite(w writeHistoryEntry) bool {
 	return a.store.Damage.losses.Load() == w.generation.losses
 }
 
 // memberUIDs converts member indexes to UIDs.
-func (pl *Place) memberUIDs(members []int32) (uids []uint64) {
-	for _, i := range members {
+func (pl *Place) memberUIDs(memberIndexes []int32) (uids []uint64) {
+	for _, i := range memberIndexes {
 		uids = append(uids, pl.Members[i].UID)
 	}
 	return uids

@@ -71,7 +71,7 @@ func (s *LocalNode) CausalActor() (writerID uint64) { return s.causalActor.Load(
 // were seen. Under the old ID, the next write would therefore overwrite values that this node no longer has and
 // cannot see.
 func (s *Store) replaceCausalActor() (upTo uint64, err error) {
-	upTo = max(s.Clock.Current(), s.Clock.TimestampAtNowPlus(s.life.MaxClockOffset))
+	upTo = max(s.Clock.CurrentTimestamp(), s.Clock.TimestampAtNowPlus(s.life.MaxClockOffset))
 	if !defences.FreshActors {
 		return upTo, nil
 	}
@@ -79,7 +79,7 @@ func (s *Store) replaceCausalActor() (upTo uint64, err error) {
 	if err := s.Keys.Set(Uint64KeyUpdate(keyCausal, actor)); err != nil {
 		return 0, errs.FromEngine(err)
 	}
-	s.Self.formerActorsUpTo.Store(max(upTo, s.Clock.Current()))
+	s.Self.formerActorsUpTo.Store(max(upTo, s.Clock.CurrentTimestamp()))
 	s.Self.causalActor.Store(actor)
 	return upTo, nil
 }
@@ -199,9 +199,9 @@ func (s *Store) checkDataNotWiped() error {
 	return nil
 }
 
-// mayBeReplicated reports whether other nodes may have replicas of this node's data. It is called before the engine
+// mayHaveReplicasElsewhere reports whether other nodes may have replicas of this node's data. It is called before the engine
 // is open.
-func (s *Store) mayBeReplicated() bool {
+func (s *Store) mayHaveReplicasElsewhere() bool {
 	if id, err := s.readIdentity(); err == nil && len(id.Chain) > 0 {
 		e := id.Chain[len(id.Chain)-1]
 		return s.cfg.Listen != "" && (e.Ring.Replicated() || e.Move != nil)

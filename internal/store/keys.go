@@ -111,8 +111,8 @@ func (k *SystemKeys) Get(key string) []byte {
 	return nil
 }
 
-// version returns the version of key's newest record, or 0.
-func (k *SystemKeys) version(key string) uint64 {
+// latestRecordVersion returns the version of key's newest record, or 0.
+func (k *SystemKeys) latestRecordVersion(key string) uint64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.mu.records[key].Max.Stamp

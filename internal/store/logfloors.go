@@ -13,12 +13,12 @@ import (
 
 const (
 	// keyLogFloors is the system key that tells a restarted node how old its unarchived records can be. It holds a
-	// savedUnarchivedBounds as JSON.
+	// timestampBoundsOnDisk as JSON.
 	keyLogFloors = "archive/floors"
-	// keyLateWrite is the prefix of the system keys that record the arrival of writes with old timestamps, such as
+	// keyOldTimestampMarker is the prefix of the system keys that record the arrival of writes with old timestamps, such as
 	// delivered hints. The suffix gives the age. For example, "archive/late/10" means that an unarchived record's
 	// timestamp may be up to 2^10 below the saved UnarchivedTimestampBound.
-	keyLateWrite = "archive/late/"
+	keyOldTimestampMarker = "archive/late/"
 	// maxLogFloors limits the number of bounds in UnarchivedTimestampBounds.saved. While the archived log has an
 	// unfilled gap, each new log stream adds one. At the limit the second oldest is dropped, because the oldest
 	// says how far back the gap reaches.
@@ -47,14 +47,14 @@ type UnarchivedTimestampBounds struct {
 	store *Store
 	// threshold is a timestamp that never decreases, and is at least as high as every bound in saved. The upload
 	// after a crash could overlook a new record at or below it, so such a record is stored with a marker (see
-	// appendLateWriteMarker).
+	// appendOldTimestampMarker).
 	threshold atomic.Uint64
 
 	saving run.Semaphore // guards saved
 	saved  []UnarchivedTimestampBound
 }
 
-type savedUnarchivedBounds struct {
+type timestampBoundsOnDisk struct {
 	// Starts is how many times the node had been started when it saved the timestamp bounds. They are valid for one
 	// restart only, because a process that did not load them may have stored older records without lowering them.
 	Starts uint64
@@ -67,7 +67,7 @@ func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 	s := l.store
 	l.saving.Lock()
 	defer l.saving.Unlock()
-	var state savedUnarchivedBounds
+	var state timestampBoundsOnDisk
 	err := json.Unmarshal(s.Keys.Get(keyLogFloors), &state)
 	if err != nil || state.Starts+1 != s.Self.Starts || s.Damage.NeedsRecovery() {
 		return nil
@@ -81,7 +81,7 @@ func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 	for i, saved := range l.saved {
 		l.threshold.Store(max(l.threshold.Load(), saved.Stamp))
 		for magnitude := range 65 {
-			if s.Keys.version(lateWriteMarkerKey(magnitude)) < saved.Stamp {
+			if s.Keys.latestRecordVersion(oldTimestampMarkerKey(magnitude)) < saved.Stamp {
 				continue
 			}
 			floors[i].Stamp = 0
@@ -93,27 +93,27 @@ func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 	return floors
 }
 
-// RaiseLateWriteThreshold makes the store leave a marker on disk whenever it writes a record with a timestamp up to
+// TrackWritesUpToTimestamp makes the store leave a marker on disk whenever it writes a record with a timestamp up to
 // stamp. The marker ensures that the upload after a crash includes that record. The call then waits until the
 // archiver has seen all earlier writes. Call it before passing stamp to Save. It must not be called concurrently.
-func (l *UnarchivedTimestampBounds) RaiseLateWriteThreshold(stamp uint64) error {
+func (l *UnarchivedTimestampBounds) TrackWritesUpToTimestamp(stamp uint64) error {
 	l.threshold.Store(max(l.threshold.Load(), stamp))
-	return l.store.AwaitWriteObservers()
+	return l.store.AwaitAllStartedWrites()
 }
 
 // Save durably records how old this node's unarchived records can be. It replaces any earlier bound for the same
 // log stream.
 //
-// Call RaiseLateWriteThreshold(bound.Stamp) first, and only then choose the log position bound.Through. An older
+// Call TrackWritesUpToTimestamp(bound.Stamp) first, and only then choose the log position bound.Through. An older
 // record that is written after that position then leaves a marker, which makes LoadFromDisk lower the bound.
 //
 // Save does nothing if the node is missing data, or has lost any since the caller called Store.EpochAndLossCount.
 // Recovery bypasses the WAL, so it could store a record older than the bound without anyone noticing.
-func (l *UnarchivedTimestampBounds) Save(bound UnarchivedTimestampBound, began EpochAndLossCount) error {
+func (l *UnarchivedTimestampBounds) Save(bound UnarchivedTimestampBound, epochAndLossesAtStart EpochAndLossCount) error {
 	s := l.store
 	l.saving.Lock()
 	defer l.saving.Unlock()
-	if s.Damage.NeedsRecovery() || s.EpochAndLossCount(began.Epoch) != began {
+	if s.Damage.NeedsRecovery() || s.EpochAndLossCount(epochAndLossesAtStart.Epoch) != epochAndLossesAtStart {
 		return nil
 	}
 	pin := s.Hold.PinnedPosition()
@@ -138,14 +138,14 @@ func (l *UnarchivedTimestampBounds) deleteAll() error {
 }
 
 func (l *UnarchivedTimestampBounds) writeLocked() error {
-	text, _ := json.Marshal(savedUnarchivedBounds{l.store.Self.Starts, l.saved}) // Marshaling this struct cannot fail.
+	text, _ := json.Marshal(timestampBoundsOnDisk{l.store.Self.Starts, l.saved}) // Marshaling this struct cannot fail.
 	return l.store.Keys.Set(BytesKeyUpdate(keyLogFloors, text))
 }
 
-// appendLateWriteMarker appends a marker to batch if any record in the batch has a timestamp at or below threshold.
+// appendOldTimestampMarker appends a marker to batch if any record in the batch has a timestamp at or below threshold.
 // After a crash, the node would assume that such old records are already archived. The marker notes their age, so
 // that they are uploaded too. The caller must be registered in Store.barrier as a write in progress.
-func appendLateWriteMarker(batch []lsm.Record, threshold uint64) []lsm.Record {
+func appendOldTimestampMarker(batch []lsm.Record, threshold uint64) []lsm.Record {
 	lowest := threshold + 1
 	for i := range batch {
 		lowest = min(lowest, batch[i].Max.Stamp)
@@ -153,8 +153,8 @@ func appendLateWriteMarker(batch []lsm.Record, threshold uint64) []lsm.Record {
 	if lowest > threshold {
 		return batch
 	}
-	marker := flagKeyUpdate(lateWriteMarkerKey(bits.Len64(threshold - lowest)))
+	marker := flagKeyUpdate(oldTimestampMarkerKey(bits.Len64(threshold - lowest)))
 	return append(batch, systemKeyRecord(marker, lsm.Value, threshold))
 }
 
-func lateWriteMarkerKey(log2Age int) string { return keyLateWrite + strconv.Itoa(log2Age) }
+func oldTimestampMarkerKey(log2Age int) string { return keyOldTimestampMarker + strconv.Itoa(log2Age) }

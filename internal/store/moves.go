@@ -79,12 +79,12 @@ func (m *PartitionMoves) load(place *Place) {
 	m.store.JoinFence.MarkHasData()
 }
 
-// stateForEpoch prepares this node for a new epoch. It returns the new move state, and the partitions that start
+// prepareMoveStateForEpoch prepares this node for a new epoch. It returns the new move state, and the partitions that start
 // moving to this node. As a side effect, those partitions begin to reject writes older than the move. The caller
 // must reset their tombstone GC horizons.
 //
 // old may be nil or several epochs behind. Store.changing must be held.
-func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set, err error) {
+func (m *PartitionMoves) prepareMoveStateForEpoch(old, place *Place) (st *moveState, gains ring.Set, err error) {
 	s := m.store
 	before := cmp.Or(m.state.Load(), &moveState{})
 	st = &moveState{place: place}

@@ -30,7 +30,7 @@ func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
 					"which it has not pulled", place.Number, m.store.Self.UID, p)
 			}
 		}
-		own.writes = slices.DeleteFunc(own.writes, func(w loggedWrite) bool { return !place.Held.Has(place.Ring.Partition(w.token)) })
+		own.writes = slices.DeleteFunc(own.writes, func(w writeHistoryEntry) bool { return !place.Held.Has(place.Ring.Partition(w.token)) })
 		maps.DeleteFunc(own.received, func(p int, _ bool) bool { return !place.Held.Has(p) })
 	})
 }

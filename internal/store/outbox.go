@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An HintEntry is a record in the outbox, the key range in which this node stores hints for other nodes. Only package
+// A HintEntry is a record in the outbox, the key range in which this node stores hints for other nodes. Only package
 // hints uses it.
 type HintEntry struct {
 	Key, Value []byte

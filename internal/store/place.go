@@ -183,7 +183,7 @@ func (s *Store) ReplyHeader(status replica.Status) replica.Reply {
 
 // ReplyHeaderAt is like ReplyHeader, but takes the current time from the caller to save a clock read.
 func (s *Store) ReplyHeaderAt(now time.Time, status replica.Status) replica.Reply {
-	p := replica.Reply{Status: status, Stamp: s.Clock.NowFromCachedTime(now)}
+	p := replica.Reply{Status: status, Stamp: s.Clock.TimestampForMessageFromCachedTime(now)}
 	if place := s.Place(); place != nil {
 		p.Epoch = place.Number
 	}
@@ -255,7 +255,7 @@ func (s *Store) SaveEpochs(protocolState []byte, epochs []*topology.Epoch) error
 	return errs.FromEngine(s.Keys.Set(keyUpdatesForEpochs(protocolState, epochs)...))
 }
 
-// SaveFirstEpoch durably stores the epoch with which this node bootstraps a cluster. It is called before ResumeFromEpochs.
+// SaveFirstEpoch durably stores the epoch with which this node bootstraps a cluster. It is called before ActivateStoredEpochs.
 func (s *Store) SaveFirstEpoch(epochs []*topology.Epoch) error {
 	return errs.FromEngine(s.Keys.Set(append(keyUpdatesForEpochs(nil, epochs), s.Loading.beginLoading(newPlace(epochs, s.Self.UID))...)...))
 }
@@ -275,9 +275,9 @@ func keyUpdatesForEpochs(protocolState []byte, epochs []*topology.Epoch) (update
 	return updates
 }
 
-// ResumeFromEpochs sets the current membership epoch to the newest stored one. It is called while the node is
+// ActivateStoredEpochs sets the current membership epoch to the newest stored one. It is called while the node is
 // opening. If metadata was lost to corruption, it saves the epochs and the state of the membership protocol again.
-func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, protocolState []byte) error {
+func (s *Store) ActivateStoredEpochs(epochs []*topology.Epoch, protocolState []byte) error {
 	s.SaveIdentity(epochs)
 	s.place.Store(newPlace(epochs, s.Self.UID))
 	if invariants.Enabled {
@@ -335,7 +335,7 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, protocolState []byte, pu
 	// reset to zero.
 	var save, reset ring.Set
 	if place.Movable() {
-		moves, reset, err = s.Moves.stateForEpoch(old, place)
+		moves, reset, err = s.Moves.prepareMoveStateForEpoch(old, place)
 		if err != nil {
 			return err
 		}

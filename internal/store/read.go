@@ -93,7 +93,7 @@ func (s *Store) visitInMemory(token uint64, key []byte, assessUncertainty bool, 
 		if assessUncertainty {
 			c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
 		}
-		c.MayHaveExpired = s.Watermark.MayBeRevivedByRestart(&c.Record)
+		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiryOf(&c.Record)
 		if invariants.Enabled {
 			check.assertNotStale(&c)
 		}
@@ -130,7 +130,7 @@ func (s *Store) VisitManyInMemory(tokens []uint64, keys [][]byte, use func(i int
 		}
 		c.Horizon = HorizonDot(horizons[i])
 		c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, tokens[i], keys[i], &c.Record, c.Horizon.Stamp, run.Now)
-		c.MayHaveExpired = s.Watermark.MayBeRevivedByRestart(&c.Record)
+		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiryOf(&c.Record)
 		if invariants.Enabled {
 			checks[i].assertNotStale(&c)
 		}
@@ -141,8 +141,8 @@ func (s *Store) VisitManyInMemory(tokens []uint64, keys [][]byte, use func(i int
 // Prefetch warms the CPU cache for keys with the given tokens. Call it microseconds before reading or writing them.
 func (s *Store) Prefetch(tokens ...uint64) { s.tree.Prefetch(tokens...) }
 
-// SyncsAsynchronously reports whether writes are acknowledged before they are synced.
-func (s *Store) SyncsAsynchronously() bool { return s.Damage.asyncSync }
+// AcksWritesBeforeSync reports whether writes are acknowledged before they are synced.
+func (s *Store) AcksWritesBeforeSync() bool { return s.Damage.asyncSync }
 
 // Read returns the local replica of key, reading the disk if necessary. The caller owns the value.
 func (s *Store) Read(key []byte) (c LocalRecord, err error) {
@@ -175,7 +175,7 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 			c.Record = ToReplicaRecord(rec)
 		}
 		c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
-		c.MayHaveExpired = s.Watermark.MayBeRevivedByRestart(&c.Record)
+		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiryOf(&c.Record)
 		if invariants.Enabled {
 			check.assertNotStale(&c)
 		}
@@ -223,7 +223,7 @@ func (s *Store) ReadWithAllSiblings(found lsm.Record) (lsm.Record, error) {
 // DetectMovesDuringScan returns a function to call after scanning the token range [lo, hi]. That function returns
 // an error unless the whole range has stayed on this node since DetectMovesDuringScan was called. Every scan that
 // counts towards a quorum must use it.
-func (s *Store) DetectMovesDuringScan(lo, hi uint64) (end func() error) {
+func (s *Store) DetectMovesDuringScan(lo, hi uint64) (checkRangeNotMoved func() error) {
 	moves := s.Moves.state.Load()
 	return func() error { return s.Moves.checkRangeNotMovedSince(moves, lo, hi) }
 }
@@ -232,9 +232,9 @@ func (s *Store) DetectMovesDuringScan(lo, hi uint64) (end func() error) {
 // MaxReaders reads are already running.
 func (s *Store) TryReadAsync(read func()) (started bool) { return s.readers.TryGo(read) }
 
-// TryPeerReadAsync is like TryReadAsync, for reads requested by other nodes. Up to run.MaxWorkers may run concurrently.
+// TryReadAsyncForPeer is like TryReadAsync, for reads requested by other nodes. Up to run.MaxWorkers may run concurrently.
 // They have their own pool, so that reads waiting for a saturated disk do not take the workers that writes need.
-func (s *Store) TryPeerReadAsync(read func()) (started bool) { return s.peerReaders.TryGo(read) }
+func (s *Store) TryReadAsyncForPeer(read func()) (started bool) { return s.peerReaders.TryGo(read) }
 
 // hasRecordInMemory reports whether this node already has rec or a later version, without reading the disk. A
 // version that an unfinished Paxos round may undo does not count. The second result identifies the later version,

@@ -42,7 +42,7 @@ func (s *Store) loadStaleDirState() staleDirState {
 	return staleDirState{words[:n], words[n:]}
 }
 
-func (f staleDirState) encodeAsKeyUpdate() SystemKeyUpdate {
+func (f staleDirState) toSystemKeyUpdate() SystemKeyUpdate {
 	var b []byte
 	for _, word := range slices.Concat(f.horizons, f.staleMarkers) {
 		b = binary.LittleEndian.AppendUint64(b, word)
@@ -128,7 +128,7 @@ func (s *Store) markDirectoryStale() error {
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)
-	if err := s.Keys.Set(next.encodeAsKeyUpdate()); err != nil {
+	if err := s.Keys.Set(next.toSystemKeyUpdate()); err != nil {
 		s.life.Logger.Warn("kvstore: until this directory has healed, a restore takes it for one that has lost data", "err", err)
 	}
 	return nil

@@ -173,7 +173,7 @@ func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 func DataDir(dir string) string { return path.Join(dir, "data") }
 
 func (s *Store) openEngine() (err error) {
-	s.Damage.replicated = s.mayBeReplicated()
+	s.Damage.replicated = s.mayHaveReplicasElsewhere()
 	o := &lsm.Options{
 		FS:         s.cfg.FS,
 		Sync:       s.cfg.Sync,

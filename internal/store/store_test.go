@@ -107,7 +107,7 @@ func TestIncompleteOwnerDoesNotVote(t *testing.T) {
 	underBallot := func(s *Store, source replica.Source) error {
 		w := writeOf(0, "k")
 		w.Origin, w.Source = Remote, source
-		w.Records[0].Dot = paxos.WriteIDForBallot(paxos.BallotAbove(s.Clock.Now(), 0))
+		w.Records[0].Dot = paxos.WriteIDForBallot(paxos.BallotAbove(s.Clock.TimestampForMessage(), 0))
 		return s.ApplyWriteAndWait(w)
 	}
 	s := open(t)

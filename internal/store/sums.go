@@ -66,9 +66,9 @@ func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.R
 	}
 }
 
-// BucketWidth returns the width of a time bucket, as a difference of timestamps. Each partition groups its records
+// TimeBucketWidth returns the width of a time bucket, as a difference of timestamps. Each partition groups its records
 // into such buckets by timestamp, and keeps one checksum per bucket.
-func (s *PartitionChecksums) BucketWidth() (timestampSpan uint64) {
+func (s *PartitionChecksums) TimeBucketWidth() (timestampSpan uint64) {
 	life := s.store.life
 	return max(vclock.NewStamp(vclock.StampTime(0).Add(life.MaxRequest+life.MaxClockOffset))/bucketsPerWriteTimeout, 1)
 }
@@ -102,7 +102,7 @@ type PartitionChecksum struct {
 func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []PartitionChecksum {
 	all := make([]PartitionChecksum, 0, partitions.Len())
 	horizons := make([]uint64, 0, partitions.Len())
-	width := s.BucketWidth()
+	width := s.TimeBucketWidth()
 	incomplete := s.store.Damage.IncompletePartitions()
 	s.mu.Lock()
 	s.resetIfOutdatedLocked()
@@ -166,7 +166,7 @@ func (s *PartitionChecksums) resetIfOutdatedLocked() {
 	place := s.store.Place()
 	if now := s.store.EpochAndLossCount(place.Number); now != s.mu.moment {
 		s.mu.moment = now
-		s.mu.table = sums.NewChecksumTable(place.Ring.Partitions(), s.BucketWidth(), s.store.Horizons.ForPartition)
+		s.mu.table = sums.NewChecksumTable(place.Ring.Partitions(), s.TimeBucketWidth(), s.store.Horizons.ForPartition)
 		s.mu.known = place.Ring.NewSet()
 		s.mu.uncountedUpTo = s.store.Clock.TimestampAtNowPlus(s.store.life.MaxClockOffset)
 	}

@@ -43,12 +43,12 @@ func (w *ExpiryWatermark) Load() (deadlineMillis int64) {
 	if w.current.Load() == nil {
 		return 0
 	}
-	return w.loadUnlessObsolete()
+	return w.loadOrClearIfObsolete()
 }
 
-// loadUnlessObsolete returns the latest TTL deadline known to have passed on any member. Once every clock has
+// loadOrClearIfObsolete returns the latest TTL deadline known to have passed on any member. Once every clock has
 // passed that deadline, it forgets the deadline and returns 0.
-func (w *ExpiryWatermark) loadUnlessObsolete() (deadlineMillis int64) {
+func (w *ExpiryWatermark) loadOrClearIfObsolete() (deadlineMillis int64) {
 	for current := w.current.Load(); current != nil; current = w.current.Load() {
 		if run.Since(current.keepUntil) <= 0 {
 			return current.millis
@@ -101,10 +101,10 @@ func (w *ExpiryWatermark) MayHaveBeenLostInRestart() bool {
 	return lost != nil && run.Since(lost.keepUntil) <= 0
 }
 
-// MayBeRevivedByRestart reports whether a restart may have made an expired value in r look live again. A node
+// MayHaveForgottenExpiryOf reports whether a restart may have made an expired value in r look live again. A node
 // expires a value early if a member with a faster clock has done so, but remembers that only in memory. The risk
 // ends MaxClockOffset after the restart.
-func (w *ExpiryWatermark) MayBeRevivedByRestart(r *replica.Record) bool {
+func (w *ExpiryWatermark) MayHaveForgottenExpiryOf(r *replica.Record) bool {
 	return w.lost.Load() != nil && w.mayHaveExpiredBeforeRestart(r)
 }
 

@@ -69,16 +69,16 @@ type WriteBatch struct {
 	LeaseEnded <-chan struct{}
 
 	store     *Store
-	batch     []lsm.Record     // the records that were accepted
-	accepted  []acceptedRecord // one for each record in batch
-	checksums checksumDelta    // the change that the accepted records make to the partition checksums
+	batch     []lsm.Record       // the records that were accepted
+	accepted  []pendingWALRecord // one for each record in batch
+	checksums checksumDelta      // the change that the accepted records make to the partition checksums
 
 	onLogged func(error) // w.finish, bound once so that a write allocates nothing
 }
 
-// An acceptedRecord holds the facts about a record that are needed once its WAL write completes. They are extracted
+// A pendingWALRecord holds the facts about a record that are needed once its WAL write completes. They are extracted
 // in advance, because the caller may have reused the record's memory by then.
-type acceptedRecord struct {
+type pendingWALRecord struct {
 	index           int              // index in WriteBatch.Records
 	trackVisibility bool             // set if a coordinator may need to know whether readers could see the write
 	parent          vclock.Dot       // ID of the plain write on which this Paxos write was built, if any
@@ -89,7 +89,7 @@ type acceptedRecord struct {
 // addToBatch adds rec, the engine form of w.Records[i], to the batch.
 func (s *Store) addToBatch(w *WriteBatch, i int, rec *lsm.Record) {
 	trackVisibility := s.mustTrackReadVisibility(w, rec)
-	n := acceptedRecord{index: i, trackVisibility: trackVisibility}
+	n := pendingWALRecord{index: i, trackVisibility: trackVisibility}
 	if trackVisibility && rec.Max.Strong() {
 		n.parent = paxos.ParentWriteID(&w.Records[i].Record)
 		n.promise = s.Ballots.FindPromise(rec.Token, rec.Key)
@@ -154,12 +154,12 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 			}
 		}
 		if w.Source == replica.WrittenBack && len(w.Records) == 1 {
-			answered := s.ackReadRepairIfInMemory(w, &rec)
+			answered := s.tryAckRedundantReadRepair(w, &rec)
 			if answered {
 				return Handled
 			}
 		}
-		switch j := s.Horizons.classifyRecordByAge(place.Ring.Partition(rec.Token), &rec, w.Source); {
+		switch j := s.Horizons.decideIfTooOldToStore(place.Ring.Partition(rec.Token), &rec, w.Source); {
 		case j == replica.Take:
 			s.dropResurrectedSiblingsAsync(w.Epoch, &w.Records[i])
 			if invariants.Enabled {
@@ -187,12 +187,12 @@ func (s *Store) mustTrackReadVisibility(w *WriteBatch, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
 	}
-	return w.Origin != Background || !s.isPastClientTimeout(rec.Max)
+	return w.Origin != Background || !s.isOlderThanClientTimeout(rec.Max)
 }
 
-// isPastClientTimeout reports whether the client call that made write d must have timed out by now, allowing for
+// isOlderThanClientTimeout reports whether the client call that made write d must have timed out by now, allowing for
 // clock skew.
-func (s *Store) isPastClientTimeout(d vclock.Dot) bool {
+func (s *Store) isOlderThanClientTimeout(d vclock.Dot) bool {
 	return d.Stamp < s.Clock.TimestampAtNowPlus(-s.life.MaxRequest-2*s.life.MaxClockOffset)
 }
 
@@ -283,9 +283,9 @@ func (s *Store) validateRecord(place *Place, w *WriteBatch, r *replica.KeyRecord
 	return rec, replica.OK
 }
 
-// ackReadRepairIfInMemory completes a read repair without writing if its record is already stored or being written, and
+// tryAckRedundantReadRepair completes a read repair without writing if its record is already stored or being written, and
 // reports whether it did. Such redundant repairs are common, because a read does not query all owners.
-func (s *Store) ackReadRepairIfInMemory(w *WriteBatch, rec *lsm.Record) (acked bool) {
+func (s *Store) tryAckRedundantReadRepair(w *WriteBatch, rec *lsm.Record) (acked bool) {
 	if s.Damage.IncompletePartitions() != nil {
 		return false
 	}
@@ -293,7 +293,7 @@ func (s *Store) ackReadRepairIfInMemory(w *WriteBatch, rec *lsm.Record) (acked b
 	dot := rec.Max
 	if w.Origin == Remote {
 		if held, newer := s.hasRecordInMemory(rec); held {
-			w.Answers[0].Dot = s.Ballots.overwriteToReportToReader(token, dot, newer)
+			w.Answers[0].Dot = s.Ballots.newerWriteToReport(token, dot, newer)
 			w.Done(nil)
 			return true
 		}
@@ -321,7 +321,7 @@ func (s *Store) AckReadRepairIfAlreadyStored(w *WriteBatch) (acked bool) {
 		return false
 	}
 	w.reset()
-	w.Answers[0].Dot = s.Ballots.overwriteToReportToReader(rec.Token, rec.Max, newer)
+	w.Answers[0].Dot = s.Ballots.newerWriteToReport(rec.Token, rec.Max, newer)
 	w.Done(nil)
 	return true
 }
@@ -336,7 +336,7 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	if !d.Strong() && s.Ballots.MayForgottenBallotOverwrite(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
 		return RejectionForForgottenPromises(d)
 	}
-	return replica.ManyAnswer{Dot: s.Ballots.overwriteToReportToReader(token, d, newer)}
+	return replica.ManyAnswer{Dot: s.Ballots.newerWriteToReport(token, d, newer)}
 }
 
 // RejectionForForgottenPromises returns a reply that rejects the read repair of write d as a precaution. This node
@@ -385,7 +385,7 @@ func (s *Store) submitToWAL(w *WriteBatch) {
 		s.rejectPutsOnFullDisk(w)
 	}
 	if threshold := s.Floors.threshold.Load(); threshold != 0 {
-		w.batch = appendLateWriteMarker(w.batch, threshold)
+		w.batch = appendOldTimestampMarker(w.batch, threshold)
 	}
 	if s.mayAckImmediately(w) {
 		if tried, err := s.tree.TryApply(w.batch); tried {
@@ -496,11 +496,11 @@ func (w *WriteBatch) finish(err error) {
 		if w.Source != replica.Fresh && n.trackVisibility && isNewest {
 			w.store.Ballots.MarkWriteReceivedIndirectly(rec.Token, rec.Max)
 		}
-		if !n.paxosSibling.IsZero() && !w.store.isPastClientTimeout(n.paxosSibling) {
+		if !n.paxosSibling.IsZero() && !w.store.isOlderThanClientTimeout(n.paxosSibling) {
 			w.store.Ballots.MarkWriteReceivedIndirectly(rec.Token, n.paxosSibling)
 		}
 		if invariants.Enabled {
-			w.store.assertReplyMatchesHistory(w, rec, n, a.Dot)
+			w.store.assertWriteReplyIsTruthful(w, rec, n, a.Dot)
 		}
 	}
 	clear(w.batch)

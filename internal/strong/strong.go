@@ -15,15 +15,15 @@ type Step = coord.Step
 // ErrNoBallot means that the update for a Redis command cannot use Paxos. The name is kept for contrib/resp 0.3.0.
 var ErrNoBallot = coord.ErrNoBallot
 
-type stepContextKey struct{}
+type redisSettingsContextKey struct{}
 
 // WithStep returns a context that passes a Redis command's settings to DB.Update.
 func WithStep(ctx context.Context, redisSettings *Step) context.Context {
-	return context.WithValue(ctx, stepContextKey{}, redisSettings)
+	return context.WithValue(ctx, redisSettingsContextKey{}, redisSettings)
 }
 
 // StepOf returns the Redis command's settings that WithStep stored in ctx, or nil.
 func StepOf(ctx context.Context) *Step {
-	s, _ := ctx.Value(stepContextKey{}).(*Step)
+	s, _ := ctx.Value(redisSettingsContextKey{}).(*Step)
 	return s
 }

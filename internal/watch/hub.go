@@ -181,7 +181,7 @@ func ownersUnchangedSince(place *store.Place, epoch uint64) bool {
 
 // nextSerialNumberLocked returns a serial number that is unique even across restarts of the node.
 func (h *Hub) nextSerialNumberLocked() uint64 {
-	h.mu.serial = max(h.mu.serial+1, h.store.Clock.Now())
+	h.mu.serial = max(h.mu.serial+1, h.store.Clock.TimestampForMessage())
 	return h.mu.serial
 }
 

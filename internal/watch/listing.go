@@ -125,7 +125,7 @@ func (s *ownerSyncState) markScanDequeuedLocked(now monotonicTime) {
 func (s *ownerSyncState) scanIfDueLocked(now monotonicTime) {
 	l := s.link
 	if s.cache.awaitingLoad {
-		s.cache.maybeStartLoadLocked(l)
+		s.cache.maybeStartInitialLoadLocked(l)
 	}
 	if s.cache.awaitingLoad || s.fullyScanned || s.scanning || now < s.nextScanAt || (!s.subscribed && !l.unsupported) {
 		return
@@ -252,7 +252,7 @@ func (s *ownerSyncState) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 		}
 		size.addPage(page.Records, reached, h.cluster.AgreedNowForExpiry())
 		h.mu.Lock()
-		s.applySizeEstimateLocked(size.estimatedBytes())
+		s.checkCacheSizeEstimateLocked(size.estimatedBytes())
 		now := f.awaitReadQueueSpaceLocked(s)
 		for i := 0; i < len(page.Records) && f.ended == nil; i++ {
 			if r := &page.Records[i]; f.Prefix || string(r.Key) == f.Key {
@@ -343,7 +343,7 @@ func (s *ownerSyncState) fetchPage(q replica.ScanRequest) (replica.ScanReply, er
 	}
 	allowance := &owner.Health.Allowances.Listings
 	for step := allowance.CurrentLevel(); ; step = allowance.LevelForRetry(step) {
-		a := h.requestPageWithEpochRetry(q, func(q replica.ScanRequest) cluster.Answer {
+		a := h.fetchPageRetryIfEpochStale(q, func(q replica.ScanRequest) cluster.Answer {
 			return h.cluster.AskWithAdaptiveTimeout(h.life.Context(), step, q.To, q.Epoch, replica.OpScan, q.Append(nil))
 		})
 		h.cluster.UpdateAdaptiveTimeout(allowance, step, a)
@@ -353,10 +353,10 @@ func (s *ownerSyncState) fetchPage(q replica.ScanRequest) (replica.ScanReply, er
 	}
 }
 
-// requestPageWithEpochRetry calls ask to fetch a scan page. If the owner rejects the request's epoch (membership
+// fetchPageRetryIfEpochStale calls ask to fetch a scan page. If the owner rejects the request's epoch (membership
 // version) as outdated, it retries with the new epoch, provided that no partition has changed owners. Many epochs,
 // such as those for a member's restart, change no owners and so do not affect a watch.
-func (h *Hub) requestPageWithEpochRetry(q replica.ScanRequest, ask func(replica.ScanRequest) cluster.Answer) cluster.Answer {
+func (h *Hub) fetchPageRetryIfEpochStale(q replica.ScanRequest, ask func(replica.ScanRequest) cluster.Answer) cluster.Answer {
 	for {
 		a := ask(q)
 		v := h.cluster.View()
@@ -376,7 +376,7 @@ func (s *ownerSyncState) isStillNeeded() bool {
 
 // readLocalPage reads a scan page from the local store.
 func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
-	if !h.cluster.ServesReadsInOwnCentre() || h.store.JoinFence.IsBlockingRequests() {
+	if !h.cluster.IsReadableFromOwnDataCentre() || h.store.JoinFence.IsBlockingRequests() {
 		return replica.ScanReply{}, errs.NotReady
 	}
 	return h.owner.ScanPage(new(owner.Arena), &q, owner.PageOptions{}, run.Now().Add(h.life.MaxRequest))

@@ -51,22 +51,22 @@ type scanPageResult struct {
 	err  error
 }
 
-// clockReadings holds one point in time on two clocks: the local monotonic clock, and the cluster time by which
+// monotonicAndClusterTime holds one point in time on two clocks: the local monotonic clock, and the cluster time by which
 // values expire.
-type clockReadings struct {
+type monotonicAndClusterTime struct {
 	instant monotonicTime
 	time    time.Time
 }
 
-func (h *Hub) readClocks() clockReadings {
-	return clockReadings{h.now(), h.cluster.AgreedNowForExpiry()}
+func (h *Hub) readMonotonicAndClusterTime() monotonicAndClusterTime {
+	return monotonicAndClusterTime{h.now(), h.cluster.AgreedNowForExpiry()}
 }
 
-// maybeStartLoadLocked starts a new cache's initial load once a read quorum of owners is reporting changes.
+// maybeStartInitialLoadLocked starts a new cache's initial load once a read quorum of owners is reporting changes.
 //
 // answeredLink is the long poll that an owner has just answered. If that owner runs a release that cannot report
 // changes, there is no initial load. The cache is then filled by scanning each owner separately.
-func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
+func (wc *watchCache) maybeStartInitialLoadLocked(answeredLink *longPollLink) {
 	confirmed := func(s *ownerSyncState) bool { return s.subscribed }
 	if answeredLink.unsupported {
 		wc.awaitingLoad = false
@@ -192,14 +192,14 @@ func (l *initialLoad) ownersOfPartition(partition int) []*ownerSyncState {
 func (l *initialLoad) scanRange(owners []*ownerSyncState, lo, hi uint64) error {
 	h := l.cache.hub
 	q := replica.ScanRequest{Epoch: l.view.Number, Lo: lo, Hi: hi, Prefix: []byte(l.cache.Key)}
-	at := h.readClocks()
+	at := h.readMonotonicAndClusterTime()
 	for asked := l.requestPages(owners, q); ; {
 		pages, last, err := l.awaitPages(owners, asked, q.After)
 		if err != nil {
 			return err
 		}
 		reached := hi
-		next := h.readClocks()
+		next := h.readMonotonicAndClusterTime()
 		if last != nil {
 			reached = ring.Token(string(last))
 			q.After = last
@@ -274,13 +274,13 @@ func (l *initialLoad) updateCacheSizeEstimate(pages []owner.WatchScanReply, endT
 
 // applyPages adds the records in the owners' scan pages to the watch cache. It fails if the cache has ended or the
 // owners have changed.
-func (l *initialLoad) applyPages(owners []*ownerSyncState, pages []owner.WatchScanReply, requestedAt clockReadings) error {
+func (l *initialLoad) applyPages(owners []*ownerSyncState, pages []owner.WatchScanReply, requestedAt monotonicAndClusterTime) error {
 	f := l.cache
 	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range l.scannedOwners {
-		s.applySizeEstimateLocked(l.size.estimatedBytes())
+		s.checkCacheSizeEstimateLocked(l.size.estimatedBytes())
 	}
 	now := f.awaitReadQueueSpaceLocked(l.scannedOwners...)
 	for f.ended == nil && !owners[0].link.closed {
@@ -360,12 +360,12 @@ func (wc *watchCache) addAgreedRecordLocked(key string, r replica.Record, at tim
 func (h *Hub) fetchPageForInitialLoad(q replica.ScanRequest) (owner.WatchScanReply, error) {
 	deadline := run.Now().Add(h.life.MaxRequest)
 	if q.To != h.store.Self.UID {
-		a := h.requestPageWithEpochRetry(q, func(q replica.ScanRequest) cluster.Answer {
+		a := h.fetchPageRetryIfEpochStale(q, func(q replica.ScanRequest) cluster.Answer {
 			return h.cluster.AskWhileMemberIsUp(q.To, q.Epoch, owner.OpList, q.Append(nil), deadline)
 		})
 		return cluster.DecodeAnswer(a, owner.DecodeWatchScanReply)
 	}
-	if !h.cluster.ServesReadsInOwnCentre() || h.store.JoinFence.IsBlockingRequests() {
+	if !h.cluster.IsReadableFromOwnDataCentre() || h.store.JoinFence.IsBlockingRequests() {
 		return owner.WatchScanReply{}, errs.NotReady
 	}
 	return h.owner.ScanPageForWatch(&q, deadline)
@@ -425,10 +425,10 @@ func (c *cacheSizeEstimator) estimatedBytes() int64 {
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// applySizeEstimateLocked records the watch cache's final size as predicted by the scan of this owner. It closes
+// checkCacheSizeEstimateLocked records the watch cache's final size as predicted by the scan of this owner. It closes
 // the cache if a read quorum of owners all predict a size well above the memory limit. A minority is not enough,
 // because owners that have missed deletes overestimate the size.
-func (s *ownerSyncState) applySizeEstimateLocked(bytes int64) {
+func (s *ownerSyncState) checkCacheSizeEstimateLocked(bytes int64) {
 	f := s.cache
 	s.expectedBytes = bytes
 	tooMuch := func(s *ownerSyncState) bool { return float64(s.expectedBytes) > forecastMargin*float64(f.hub.maxBytes) }

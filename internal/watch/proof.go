@@ -112,9 +112,9 @@ func (q *readQuorum) isMetBy(sources []ownerSyncState, matches func(*ownerSyncSt
 	return q.need.Met(set)
 }
 
-// changesReportedUpTo returns the latest time up to which a read quorum of owners has reported its changes. Each of
+// latestFullyReportedTime returns the latest time up to which a read quorum of owners has reported its changes. Each of
 // these owners has reported every write that it had stored by then (rule: watch-quorum).
-func (q *readQuorum) changesReportedUpTo(sources []ownerSyncState) (latest monotonicTime) {
+func (q *readQuorum) latestFullyReportedTime(sources []ownerSyncState) (latest monotonicTime) {
 	for _, candidate := range q.owners {
 		at := sources[candidate].writesKnownUpTo()
 		if q.isMetBy(sources, func(s *ownerSyncState) bool { return s.writesKnownUpTo() >= at }) || !defences.WatchQuorum {
@@ -136,9 +136,9 @@ func (wc *watchCache) advanceCaughtUpTimeLocked() {
 		// during its read, so queue such keys now, before declaring the cache up to date.
 		wc.hub.rereadExpiredLocked(wc.hub.now())
 	}
-	proven := wc.plan.quorums[0].changesReportedUpTo(wc.sources)
+	proven := wc.plan.quorums[0].latestFullyReportedTime(wc.sources)
 	for i := 1; i < len(wc.plan.quorums); i++ {
-		proven = min(proven, wc.plan.quorums[i].changesReportedUpTo(wc.sources))
+		proven = min(proven, wc.plan.quorums[i].latestFullyReportedTime(wc.sources))
 	}
 	for _, g := range wc.dirty {
 		if proven <= wc.asOf || !defences.WatchOpen {
@@ -204,8 +204,8 @@ func (wc *watchCache) isLoadingLocked(now monotonicTime) bool {
 	return working && len(wc.sources) > 0 && wc.readErr == nil && !slices.ContainsFunc(wc.plan.quorums, unmet)
 }
 
-// staleCauseLocked returns an error that explains why the watch cache is stale.
-func (wc *watchCache) staleCauseLocked(now monotonicTime) error {
+// explainStalenessLocked returns an error that explains why the watch cache is stale.
+func (wc *watchCache) explainStalenessLocked(now monotonicTime) error {
 	h := wc.hub
 	switch {
 	case !h.cluster.Ready():

@@ -139,7 +139,7 @@ func (wc *watchCache) readQueuedKeys() {
 				continue
 			}
 			changed = wc.applyReadResultLocked(e, ReadResult{got[i].Record, h.timeForEvaluatingTTLs(&got[i].Record, at)}) || changed
-			wc.updateDirtyAfterReadLocked(e, began, e.dirtyCount != b.dirtyCounts[i])
+			wc.markCleanIfUpToDateLocked(e, began, e.dirtyCount != b.dirtyCounts[i])
 		}
 		if changed {
 			wc.announceChangesLocked(h.now())
@@ -211,7 +211,7 @@ func (wc *watchCache) applyReadResultLocked(e *cacheEntry, r ReadResult) (change
 	if unchanged && r.At.Before(old.Value.At) {
 		r.At = old.Value.At
 	}
-	s, expires := stateFromRead(e.key, r)
+	s, expires := keyStateFromReadResult(e.key, r)
 	if s.Hash == 0 {
 		s.Deadline = expiryTimeOfRemovedValue(old, r)
 	}
@@ -231,9 +231,9 @@ func (wc *watchCache) applyReadResultLocked(e *cacheEntry, r ReadResult) (change
 	return changed
 }
 
-// stateFromRead builds a KeyState from the live values in r. It also returns their earliest expiry time, or 0 if none
+// keyStateFromReadResult builds a KeyState from the live values in r. It also returns their earliest expiry time, or 0 if none
 // expires.
-func stateFromRead(key string, r ReadResult) (s *KeyState[ReadResult], expires int64) {
+func keyStateFromReadResult(key string, r ReadResult) (s *KeyState[ReadResult], expires int64) {
 	// Fast path: most records have a single value without expiry, and need not be decoded.
 	alive := []vclock.Sibling{{Dot: r.Record.Dot}}
 	if rec := &r.Record; !rec.Found() || rec.Causal || rec.Tombstone || rec.Deadline != 0 || rec.Dot.Strong() {
@@ -284,13 +284,13 @@ func expiryTimeOfRemovedValue(old *KeyState[ReadResult], r ReadResult) (unixMill
 	return old.Deadline
 }
 
-// updateDirtyAfterReadLocked marks e as clean if the finished read included all the writes that owners have reported.
+// markCleanIfUpToDateLocked marks e as clean if the finished read included all the writes that owners have reported.
 // Otherwise e stays dirty and is read again at every tick (rule: watch-cover).
 //
 // Waiting for another report instead could miss a write. Suppose that owner A reports a write, and a read from B
 // and C does not find it yet. B then stores the write, which completes its quorum, and becomes unreachable before
 // reporting it. No further report arrives.
-func (wc *watchCache) updateDirtyAfterReadLocked(e *cacheEntry, readStart monotonicTime, changedDuringRead bool) {
+func (wc *watchCache) markCleanIfUpToDateLocked(e *cacheEntry, readStart monotonicTime, changedDuringRead bool) {
 	e.queued = false
 	e.readAt = readStart
 	if wc.ended != nil {

@@ -118,7 +118,7 @@ func (o *changeReporter) registerRequest(q *wire.ChangePollRequest, poll *pendin
 	defer o.mu.Unlock()
 	l := o.mu.links[q.Link]
 	if l == nil && q.After == 0 {
-		l = o.openLinkLocked(q)
+		l = o.openWatchingNodeLinkLocked(q)
 	}
 	if l == nil {
 		return nil, false
@@ -153,7 +153,7 @@ func (o *changeReporter) registerRequest(q *wire.ChangePollRequest, poll *pendin
 	return replaced, true
 }
 
-func (o *changeReporter) openLinkLocked(q *wire.ChangePollRequest) *watchingNodeLink {
+func (o *changeReporter) openWatchingNodeLinkLocked(q *wire.ChangePollRequest) *watchingNodeLink {
 	l := &watchingNodeLink{id: q.Link, generation: o.store.EpochAndLossCount(q.Epoch), wakeup: run.NewSignal(), subscriptions: map[uint64]*subscription{}}
 	l.mu.lastRequestAt = run.Now()
 	started := o.startTask(func() { o.serveLongPolls(l) })
@@ -223,7 +223,7 @@ func (o *changeReporter) serveLongPolls(l *watchingNodeLink) {
 	defer o.dropLink(l)
 	for {
 		now := run.Now()
-		asked, p, next := l.takeDueReply(now)
+		asked, p, next := l.takePollReplyIfReady(now)
 		// Collect the reports first, and only then check for a change of owners or a data loss. Both events change
 		// this node's data without producing reports. If the check came first, an event right after it would go
 		// unnoticed, and the reply would wrongly claim to list every changed key.
@@ -235,7 +235,7 @@ func (o *changeReporter) serveLongPolls(l *watchingNodeLink) {
 		case asked == nil:
 		case mustDrop:
 			asked.answer(wire.ChangePollReply{Gone: true}, nil)
-		case !o.cluster.ServesReadsInOwnCentre() || o.store.JoinFence.IsBlockingRequests():
+		case !o.cluster.IsReadableFromOwnDataCentre() || o.store.JoinFence.IsBlockingRequests():
 			asked.answer(wire.ChangePollReply{}, errs.NotReady)
 		default:
 			asked.answer(p, nil)
@@ -247,10 +247,10 @@ func (o *changeReporter) serveLongPolls(l *watchingNodeLink) {
 	}
 }
 
-// takeDueReply returns the pending long poll and its reply, if there are changes to report or the poll has waited
-// long enough. nextCheck is when to call takeDueReply again. If nextCheck is not after now, the link has overflowed
+// takePollReplyIfReady returns the pending long poll and its reply, if there are changes to report or the poll has waited
+// long enough. nextCheck is when to call takePollReplyIfReady again. If nextCheck is not after now, the link has overflowed
 // or gone idle, and the caller must drop it.
-func (l *watchingNodeLink) takeDueReply(now time.Time) (poll *pendingLongPoll, p wire.ChangePollReply, nextCheck time.Time) {
+func (l *watchingNodeLink) takePollReplyIfReady(now time.Time) (poll *pendingLongPoll, p wire.ChangePollReply, nextCheck time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	poll = l.mu.pending

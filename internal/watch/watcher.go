@@ -100,7 +100,7 @@ func (w *Watcher) Poll() (n Update[ReadResult], changes PendingChanges, ok bool,
 // passed to Watch must set woken.
 func (w *Watcher) AwaitUpdate(ctx context.Context, woken run.Signal) (Update[ReadResult], error) {
 	for life := w.cache.hub.life; !life.Stopped(); {
-		if err := run.ContextErr(ctx); err != nil {
+		if err := run.TranslateContextErr(ctx); err != nil {
 			return Update[ReadResult]{}, err
 		}
 		if n, _, ok, err := w.Poll(); ok || err != nil {
@@ -142,7 +142,7 @@ func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*cacheEntry, ok b
 	} else if turnsStale {
 		w.stale = true
 		f.quietUntil = 0
-		n.Stale = f.staleCauseLocked(now)
+		n.Stale = f.explainStalenessLocked(now)
 	}
 	if w.begun {
 		n.AsOf = h.origin.Add(f.asOf)

@@ -61,7 +61,9 @@ func HandshakeFeatureBits() uint64 {
 
 // SetErrorWording selects whether the error messages in p name Go options or kvctl flags, according to the client's
 // feature bits.
-func (p *Reply) SetErrorWording(features uint64) { p.reader = ErrorWordingFor(features) }
+func (p *Reply) SetErrorWording(clientFeatureBits uint64) {
+	p.reader = ErrorWordingFor(clientFeatureBits)
+}
 
 // ErrorWordingFor returns the audience for a client's error messages, according to its feature bits. The audience
 // determines whether the messages name Go options or kvctl flags.

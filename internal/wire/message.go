@@ -211,15 +211,15 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 }
 
 func (e *RequestEntry) append(b []byte) []byte {
-	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.NeedsExtendedEncoding()), byte(e.Level))
+	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.HasConditionOrKeepTTL()), byte(e.Level))
 	b = appendBytes(appendBytes(appendUvarint(b, e.TTL), e.Key), e.Value)
 	if e.Replaces {
 		b = appendVersion(b, &e.Seen)
 	}
-	if e.NeedsExtendedEncoding() {
+	if e.HasConditionOrKeepTTL() {
 		// Options added after version 0.2.0, such as write conditions, follow here. An older node cannot silently
 		// ignore them, because it rejects the unknown flag bit that announces them.
-		b = appendBytes(b, e.AppendExtendedEncoding(nil))
+		b = appendBytes(b, e.AppendConditionsAndKeepTTL(nil))
 	}
 	return b
 }
@@ -235,7 +235,7 @@ func (r *decoder) readRequestEntry(e *RequestEntry) {
 	if e.Replaces {
 		r.readVersion(&e.Seen)
 	}
-	if more && e.DecodeExtendedEncoding(r.readBytesNoCopy()) != nil {
+	if more && e.DecodeConditionsAndKeepTTL(r.readBytesNoCopy()) != nil {
 		r.markMalformed()
 	}
 }

@@ -114,7 +114,7 @@ func (op Op) RequiredPermission() access.Class { return operations[op].class }
 // RequiredPermission returns the permission that op needs for this entry. A write that reveals the key's contents, such as a
 // conditional write, also needs read permission.
 func (e *RequestEntry) RequiredPermission(op Op) access.Class {
-	if op.IsWrite() && (e.NeedsExtendedEncoding() || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))) {
+	if op.IsWrite() && (e.HasConditionOrKeepTTL() || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))) {
 		return access.ReadWrite
 	}
 	return op.RequiredPermission()

@@ -52,7 +52,7 @@ type dirOp struct {
 	otherHalf *dirOp
 }
 
-// An dirEntryChange records the old and new target of a directory entry, so that it can be undone.
+// A dirEntryChange records the old and new target of a directory entry, so that it can be undone.
 type dirEntryChange struct {
 	name          string
 	before, after *inode // nil if the entry does not exist

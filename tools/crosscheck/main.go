@@ -79,7 +79,7 @@ func (c *checker) check(target string) error {
 		config := types.Config{
 			Importer:         importer{checked, p.ImportMap},
 			Sizes:            sizes,
-			IgnoreFuncBodies: p.Standard || p.isTestBuildDuplicate(),
+			IgnoreFuncBodies: p.Standard || p.isDependencyRebuiltForTest(),
 			Error:            func(err error) { errs = append(errs, err) },
 		}
 		if checked[p.ImportPath], err = config.Check(p.ImportPath, c.fset, files, nil); err != nil {
@@ -98,9 +98,9 @@ type listedPackage struct {
 	ForTest         string
 }
 
-// isTestBuildDuplicate reports whether p is a duplicate that "go list -test" reports only because p imports a package under
+// isDependencyRebuiltForTest reports whether p is a duplicate that "go list -test" reports only because p imports a package under
 // test.
-func (p listedPackage) isTestBuildDuplicate() bool {
+func (p listedPackage) isDependencyRebuiltForTest() bool {
 	path, _, _ := strings.Cut(p.ImportPath, " ")
 	return p.ForTest != "" && strings.TrimSuffix(path, "_test") != p.ForTest
 }

@@ -348,7 +348,7 @@ func testNoReentry(s *suite) {
 	a, _ := s.openAcceptor("a")
 	_, free := s.nodes()
 	for _, addr := range []string{b.Addr(), free} {
-		h := &lockingHandler{recordingHandler: newRecordingHandler(), mu: &mu}
+		h := &reentryDetectingHandler{recordingHandler: newRecordingHandler(), mu: &mu}
 		var c transport.Conn
 		locked(func() { c = a.Dial(addr, h) })
 		locked(func() { c.Send([]byte("x"), nil) })
@@ -358,18 +358,18 @@ func testNoReentry(s *suite) {
 	}
 }
 
-type lockingHandler struct {
+type reentryDetectingHandler struct {
 	*recordingHandler
 	mu *sync.Mutex
 }
 
-func (l *lockingHandler) Opened(c transport.Conn) {
+func (l *reentryDetectingHandler) Opened(c transport.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.recordingHandler.Opened(c)
 }
 
-func (l *lockingHandler) Closed(c transport.Conn, err error) {
+func (l *reentryDetectingHandler) Closed(c transport.Conn, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.recordingHandler.Closed(c, err)

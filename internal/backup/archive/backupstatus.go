@@ -48,13 +48,13 @@ type BackupStatus struct {
 // NewBackupStatusLookup returns a memoizing function that computes the BackupStatus of partition p for an owner with the
 // given tombstone GC horizon.
 func (c *Catalog) NewBackupStatusLookup(h *History, now int64, keep time.Duration) func(p int, horizon uint64) BackupStatus {
-	type cacheKey struct {
+	type backupStatusCacheKey struct {
 		*partitionSetCoverage
 		horizon uint64
 	}
-	answers := map[cacheKey]BackupStatus{}
+	answers := map[backupStatusCacheKey]BackupStatus{}
 	return func(p int, horizon uint64) BackupStatus {
-		q := cacheKey{h.classOf[p], horizon}
+		q := backupStatusCacheKey{h.classOf[p], horizon}
 		if _, known := answers[q]; !known {
 			answers[q] = q.backupStatus(horizon, now-keep.Milliseconds(), c.remote.keys[0])
 		}
@@ -117,10 +117,10 @@ func (c *partitionSetCoverage) backupStatus(horizon uint64, keepFrom int64, curr
 	return n
 }
 
-// CaughtUpOwners returns the UIDs of the partition's owners whose data is archived without a gap since the
+// OwnersArchivedWithoutGaps returns the UIDs of the partition's owners whose data is archived without a gap since the
 // newest base backup. The partition can be restored to a time T once a read quorum of them has uploaded logs up to
 // T.
-func (h *History) CaughtUpOwners(partition int) (nodeUIDs []uint64) {
+func (h *History) OwnersArchivedWithoutGaps(partition int) (nodeUIDs []uint64) {
 	bases := h.classOf[partition].bases
 	if len(bases) == 0 {
 		return nil

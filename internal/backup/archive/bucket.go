@@ -128,9 +128,9 @@ func requestWithRetries[T any](ctx context.Context, r *BucketClient, t bucketReq
 			r.hasAnswered.Store(true)
 			return value, nil
 		case ctx.Err() != nil && lastErr != nil:
-			return value, fmt.Errorf("%w, while the archive could not be %s: %v", run.ContextErr(ctx), t.verb, lastErr)
+			return value, fmt.Errorf("%w, while the archive could not be %s: %v", run.TranslateContextErr(ctx), t.verb, lastErr)
 		case ctx.Err() != nil:
-			return value, run.ContextErr(ctx)
+			return value, run.TranslateContextErr(ctx)
 		case tries <= 0 || isFinal || errors.Is(err, fs.ErrNotExist):
 			return value, &BucketError{t.verb, err}
 		}
@@ -184,9 +184,9 @@ func (r *BucketClient) put(ctx context.Context, name string, data []byte) error 
 	return err
 }
 
-// putWithMoreRetries is like put, but retries for longer. It is used where a failure would abort a long job. It
+// putWithLongRetry is like put, but retries for longer. It is used where a failure would abort a long job. It
 // copies data, because an attempt that timed out may still be reading the bytes after this function returns.
-func (r *BucketClient) putWithMoreRetries(ctx context.Context, name string, data []byte) error {
+func (r *BucketClient) putWithLongRetry(ctx context.Context, name string, data []byte) error {
 	data = bytes.Clone(data)
 	r.bulkBytesWritten.Add(int64(len(data)))
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: someTries}

@@ -120,16 +120,16 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 
 // ListObjectNames returns a catalog that contains only object names. It reads no headers.
 func (r *BucketClient) ListObjectNames(ctx context.Context) (*Catalog, error) {
-	return r.listUpToName(ctx, "")
+	return r.listObjectsUpTo(ctx, "")
 }
 
 // ListObjectNamesUpTo is like ListObjectNames, but saves a request by stopping after the page of the listing that
 // contains newest. It may miss objects whose names sort after newest.
 func (r *BucketClient) ListObjectNamesUpTo(ctx context.Context, newest Name) (*Catalog, error) {
-	return r.listUpToName(ctx, newest.String())
+	return r.listObjectsUpTo(ctx, newest.String())
 }
 
-func (r *BucketClient) listUpToName(ctx context.Context, name string) (*Catalog, error) {
+func (r *BucketClient) listObjectsUpTo(ctx context.Context, name string) (*Catalog, error) {
 	texts, err := r.list(ctx, name)
 	if err != nil {
 		return nil, err

@@ -33,9 +33,9 @@ func (c *logSegmentChain) coversDurationOfBackup(backup *Upload, t *ownershipInt
 	return duringChain && t.first <= backup.Epoch && backup.Epoch < t.next
 }
 
-// reachesStartOfIncrementalBackup reports whether the given incremental backup starts at a time within this chain
+// coversStartOfIncremental reports whether the given incremental backup starts at a time within this chain
 // of log segments, so that no write falls between the two.
-func (c *logSegmentChain) reachesStartOfIncrementalBackup(incremental *Upload) bool {
+func (c *logSegmentChain) coversStartOfIncremental(incremental *Upload) bool {
 	return c.first.Stream == incremental.GapStream && c.first.From <= incremental.GapFrom && incremental.GapFrom <= c.last.Through
 }
 
@@ -65,25 +65,25 @@ func (h *History) logCompleteUntil(ch *logSegmentChain, assumed idleNodeAssumpti
 	return last.Through
 }
 
-// coverageStartTimes holds the earliest points in time to which one node's data can be restored:
+// earliestRestorableTimes holds the earliest points in time to which one node's data can be restored:
 //   - held applies to everything on the node's disk.
 //   - logged applies only to the writes that the node has received since the partition's owners changed.
 //
 // Both are Unix milliseconds, or the constant never if there is no such time.
-type coverageStartTimes struct{ held, logged int64 }
+type earliestRestorableTimes struct{ held, logged int64 }
 
-// fullyArchivedSpansOfOwner returns the points in time to which one owner's data can be restored, using the base
+// restorableTimesOfOwner returns the points in time to which one owner's data can be restored, using the base
 // backup b and the owner's own uploads. t is a period in which the partition's owners did not change. There are two
 // results:
 //   - held applies to everything on the owner's disk.
 //   - logged applies only to the writes that the owner received during t. It is a superset of held.
-func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
+func (c *partitionSetCoverage) restorableTimesOfOwner(
 	uid uint64, t *ownershipInterval, b *baseBackup, assumed idleNodeAssumption,
 ) (held, logged Spans) {
-	var starts []coverageStartTimes // one for each chain visited so far
+	var starts []earliestRestorableTimes // one for each chain visited so far
 	wasInInterval := false
 	for _, ch := range c.history.chains[uid] {
-		from := coverageStartTimes{held: c.nodeRestorableSince(ch, t, b), logged: never}
+		from := earliestRestorableTimes{held: c.nodeRestorableSince(ch, t, b), logged: never}
 
 		// If the log began before the owners changed, it contains all of the node's writes since the change. That
 		// is not true if an earlier log shows the same change, because the node was then rolled back:
@@ -98,7 +98,7 @@ func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 		}
 		wasInInterval = wasInInterval || ch.timeNodeEnteredEpoch(t.first) < never
 
-		from = c.coverageStartWithGapsFilled(from, ch, t, starts)
+		from = c.earliestRestorableAfterGap(from, ch, t, starts)
 		starts = append(starts, from)
 
 		through := c.history.logCompleteUntil(ch, assumed)
@@ -146,7 +146,7 @@ func (c *partitionSetCoverage) nodeRestorableSince(ch *logSegmentChain, t *owner
 	return since
 }
 
-// coverageStartWithGapsFilled returns the earliest restorable times after a gap in a node's archived log. It takes
+// earliestRestorableAfterGap returns the earliest restorable times after a gap in a node's archived log. It takes
 // into account the incremental backups that contain the changes made during the gap. The parameters are:
 //   - from: the times to return if no backup fills the gap.
 //   - ch: the log segments that follow the gap.
@@ -159,16 +159,16 @@ func (c *partitionSetCoverage) nodeRestorableSince(ch *logSegmentChain, t *owner
 //  3. The backup has the second write and not the first, and does not record when either was logged.
 //
 // TestAPatchBridgesAGapFromItsEndOn reproduces this.
-func (c *partitionSetCoverage) coverageStartWithGapsFilled(
-	from coverageStartTimes, ch *logSegmentChain, t *ownershipInterval, earlier []coverageStartTimes,
-) coverageStartTimes {
+func (c *partitionSetCoverage) earliestRestorableAfterGap(
+	from earliestRestorableTimes, ch *logSegmentChain, t *ownershipInterval, earlier []earliestRestorableTimes,
+) earliestRestorableTimes {
 	chains := c.history.chains[ch.first.UID]
 	for _, incremental := range c.incrementals {
 		if !ch.coversDurationOfBackup(incremental, t) || !incremental.rangeContainingPartition(c.partition).FillsLogGap {
 			continue
 		}
 		for i, before := range earlier {
-			if chains[i].reachesStartOfIncrementalBackup(incremental) {
+			if chains[i].coversStartOfIncremental(incremental) {
 				// This backup fills the gap. The node's data is restorable once the backup has finished and the
 				// data from before the gap is restorable too. If several backups fill the gap, use the one that
 				// gives the earliest time.

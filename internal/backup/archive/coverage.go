@@ -35,12 +35,12 @@ import (
 //
 // One function decides what an owner has archived, and everything else follows from its result:
 //
-//	fullyArchivedSpansOfOwner
+//	restorableTimesOfOwner
 //	 ├─ spansArchivedByReadQuorum ── spansWithNoWriteMissing ── baseBackup.covered  for restores and pruning
 //	 └─ caughtUpOwners ── baseBackup.caughtUpOwners                           for the status
 //
-// So any change to which owners count belongs in fullyArchivedSpansOfOwner. If that function uses more facts about a
-// partition, History.hashPartitionHistory must hash them, or assertPartitionsShareCoverage fails.
+// So any change to which owners count belongs in restorableTimesOfOwner. If that function uses more facts about a
+// partition, History.hashPartitionHistory must hash them, or assertSameRestorableTimes fails.
 // assertReportedTimeIsRestorable fails if the two branches disagree. No assertion can see which writes a gap has
 // lost, so each race below names a test that reproduces it, and TestSimArchive compares restores with the writes.
 //
@@ -107,11 +107,11 @@ func (h *History) newPartitionSetCoverage(partition int, placements []uint64) *p
 	for i := range c.bases {
 		b := &c.bases[i]
 		b.complete, b.caughtUpOwners = c.spansWithNoWriteMissing(b, assumeNothing)
-		b.covered = b.trimSpansBeforeBackup(b.complete)
+		b.covered = b.dropTimesOlderThanBackup(b.complete)
 		c.covered = union(c.covered, b.covered)
 
 		completeIfIdle, _ := c.spansWithNoWriteMissing(b, assumeStillIdle)
-		c.coveredIfIdle = union(c.coveredIfIdle, b.trimSpansBeforeBackup(completeIfIdle))
+		c.coveredIfIdle = union(c.coveredIfIdle, b.dropTimesOlderThanBackup(completeIfIdle))
 	}
 	return c
 }
@@ -133,7 +133,7 @@ func (c *partitionSetCoverage) collectBackups() {
 	}
 }
 
-// trimSpansBeforeBackup removes the times before the base backup was taken. They cannot be restored from it,
+// dropTimesOlderThanBackup removes the times before the base backup was taken. They cannot be restored from it,
 // because it may contain later writes:
 //
 //  1. At time 20 a key has the value x.
@@ -141,7 +141,7 @@ func (c *partitionSetCoverage) collectBackups() {
 //  3. At 30 A takes a base backup. A restore to time 20 from that backup would wrongly return y.
 //
 // TestABaseCoversNoTimeBeforeItWasRead reproduces this.
-func (b *baseBackup) trimSpansBeforeBackup(times Spans) Spans {
+func (b *baseBackup) dropTimesOlderThanBackup(times Spans) Spans {
 	if b.upload == nil {
 		return times
 	}
@@ -197,7 +197,7 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 			// writes. A restore could bring them back from the archive, so treat the interval as not restorable.
 			noneMissing = nil
 		}
-		complete = union(complete, intersection(noneMissing, c.spansOfDefiniteOwnership(i, assumed)))
+		complete = union(complete, intersection(noneMissing, c.timeSpansOfDefiniteOwnership(i, assumed)))
 	}
 	return complete, caughtUp
 }
@@ -213,7 +213,7 @@ func (c *partitionSetCoverage) fullyArchivedSpansPerOwner(
 	held = map[int32]Spans{}
 	logged = map[int32]Spans{}
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
-		held[owner], logged[owner] = c.fullyArchivedSpansOfOwner(t.epoch.Members[owner].UID, t, b, assumed)
+		held[owner], logged[owner] = c.restorableTimesOfOwner(t.epoch.Members[owner].UID, t, b, assumed)
 	}
 	return held, logged
 }

@@ -87,7 +87,7 @@ func TestANewTermDoesNotMakeUpForAGapInTheOneBefore(t *testing.T) {
 		r.logSegmentOf(uid, 10+uid, []EpochMarker{back, r.mark(35)}, 50)
 	}
 	require.Equal(t, spanBetween(15, 20), r.covered())
-	require.Empty(t, r.catalog().Histories[0].CaughtUpOwners(0), "the owners have to upload a patch or a base")
+	require.Empty(t, r.catalog().Histories[0].OwnersArchivedWithoutGaps(0), "the owners have to upload a patch or a base")
 }
 
 func TestATermWithoutTailsBreaksTheSequence(t *testing.T) {
@@ -212,7 +212,7 @@ func TestAMoveIsCoveredOnlyWhileEachCentreWasInIt(t *testing.T) {
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: m.UID}}
 		c.history.chains[m.UID] = []*logSegmentChain{{tail, tail, []EpochMarker{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
 	}
-	in := c.spansBeforeNewOwnersTookOver(&ownershipInterval{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, assumeNothing)
+	in := c.timeSpansBeforeMoveEnded(&ownershipInterval{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, assumeNothing)
 	require.True(t, in.contains(29))
 	require.False(t, in.contains(40))
 }

@@ -106,10 +106,10 @@ func newHistory(uploads []*Upload) *History {
 	return h
 }
 
-// epochMarkersWithKnownOwners returns the epochs of log segment u that a restore can use. A restore must know who owned each
+// restorableEpochMarkers returns the epochs of log segment u that a restore can use. A restore must know who owned each
 // partition. If the list of owners for one epoch is missing, only the later epochs are returned, and the loss is
 // added to h.missingPlacements.
-func (h *History) epochMarkersWithKnownOwners(u *Upload) []EpochMarker {
+func (h *History) restorableEpochMarkers(u *Upload) []EpochMarker {
 	for i, m := range slices.Backward(u.EpochMarkers) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
 			continue
@@ -131,7 +131,7 @@ func (h *History) epochMarkersWithKnownOwners(u *Upload) []EpochMarker {
 // owners is missing for one of the segment's epochs, only the part of the segment after that epoch can be used for
 // restores.
 func (h *History) addLogSegment(u *Upload) {
-	marks := h.epochMarkersWithKnownOwners(u)
+	marks := h.restorableEpochMarkers(u)
 	if len(marks) == 0 || h.Epoch == nil {
 		return
 	}

@@ -61,9 +61,9 @@ func (t *ownershipInterval) invalidatesBaseBackup(b *baseBackup) bool {
 	return t.forced && b.epoch < t.next
 }
 
-// spansOfDefiniteOwnership returns the times at which the owners of the given interval were certainly responsible
+// timeSpansOfDefiniteOwnership returns the times at which the owners of the given interval were certainly responsible
 // for the partition. It excludes any time at which later owners may already have acknowledged a write.
-func (c *partitionSetCoverage) spansOfDefiniteOwnership(intervalIndex int, assumed idleNodeAssumption) Spans {
+func (c *partitionSetCoverage) timeSpansOfDefiniteOwnership(intervalIndex int, assumed idleNodeAssumption) Spans {
 	t := &c.intervals[intervalIndex]
 	later := c.intervals[intervalIndex+1:]
 	times := spanBetween(t.began, never)
@@ -83,17 +83,17 @@ func (c *partitionSetCoverage) spansOfDefiniteOwnership(intervalIndex int, assum
 	// reproduces it for the owners in one data centre.
 	mayHaveMoved := t.epoch.Moving(c.partition) && !c.wasMoveAborted(t, later)
 	if mayHaveMoved || unknownFollows {
-		times = intersection(times, c.spansBeforeNewOwnersTookOver(t, assumed))
+		times = intersection(times, c.timeSpansBeforeMoveEnded(t, assumed))
 	}
 	return times
 }
 
-// spansBeforeNewOwnersTookOver returns the times at which a moving partition's new owners had certainly not taken over yet.
+// timeSpansBeforeMoveEnded returns the times at which a moving partition's new owners had certainly not taken over yet.
 // t is the period of the move.
 //
 // For example, suppose that the logs of two of the three new owners show the move still running at time 30. The
 // remaining owner cannot form a quorum alone, so until 30 no write was acknowledged without the old owners.
-func (c *partitionSetCoverage) spansBeforeNewOwnersTookOver(t *ownershipInterval, assumed idleNodeAssumption) Spans {
+func (c *partitionSetCoverage) timeSpansBeforeMoveEnded(t *ownershipInterval, assumed idleNodeAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
 		var last int64

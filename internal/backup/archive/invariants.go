@@ -14,7 +14,7 @@ import (
 // assertCoverageInvariants cross-checks the times to which h says that each partition can be restored.
 func (h *History) assertCoverageInvariants(ownerChangeEpochs []uint64) {
 	for _, c := range h.classes {
-		c.assertPartitionsShareCoverage(ownerChangeEpochs)
+		c.assertSameRestorableTimes(ownerChangeEpochs)
 		c.assertReportedTimeIsRestorable()
 		for _, span := range c.covered {
 			c.assertQuorumUploadedLogsUpTo(span.From)
@@ -23,8 +23,8 @@ func (h *History) assertCoverageInvariants(ownerChangeEpochs []uint64) {
 	}
 }
 
-// assertPartitionsShareCoverage asserts that the first and the last partition in c can be restored to the same times.
-func (c *partitionSetCoverage) assertPartitionsShareCoverage(ownerChangeEpochs []uint64) {
+// assertSameRestorableTimes asserts that the first and the last partition in c can be restored to the same times.
+func (c *partitionSetCoverage) assertSameRestorableTimes(ownerChangeEpochs []uint64) {
 	p := len(c.history.classOf) - 1
 	for c.history.classOf[p] != c {
 		p--
@@ -62,7 +62,7 @@ func (c *partitionSetCoverage) assertReportedTimeIsRestorable() {
 		return
 	}
 	e := c.intervals[len(c.intervals)-1].epoch
-	caughtUp := c.history.CaughtUpOwners(c.partition)
+	caughtUp := c.history.OwnersArchivedWithoutGaps(c.partition)
 	lastChange := c.history.LastCoverageChangeTime()
 	groups := slices.Concat(restore.QuorumGroups(e.Ring, c.partition), restore.QuorumGroups(e.Target(), c.partition))
 	for _, uid := range caughtUp {

@@ -84,17 +84,17 @@ func callWithAdaptiveTimeout[T any](
 // keepsAnsweringProbes reports whether the bucket still answers small requests, which distinguishes a slow
 // network from an outage. It sends a probe after each pause, until ctx ends or a probe times out. The last finished
 // probe determines the result.
-func (r *BucketClient) keepsAnsweringProbes(ctx context.Context, pause time.Duration) (succeeded bool) {
+func (r *BucketClient) keepsAnsweringProbes(ctx context.Context, pause time.Duration) (bucketIsUp bool) {
 	for run.Pause(ctx, pause) == nil {
 		_, err := callWithTimeout(ctx, r, probeTimeout, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, "~") })
 		switch {
 		case err != errNoAnswer:
-			succeeded = err == nil
+			bucketIsUp = err == nil
 		case ctx.Err() == nil:
 			return false
 		}
 	}
-	return succeeded
+	return bucketIsUp
 }
 
 // acquireReadSlots limits the number of concurrent large reads on a slow link. It blocks until the read may start

@@ -38,7 +38,7 @@ func TestFrozenBucketGetsOnlyTheUsualTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, data := &slowBucket{putTakes: time.Minute}, make([]byte, 2*expectedBytesPerSecond)
 		r := NewBucketClient(b, nil)
-		require.NoError(t, r.putWithMoreRetries(t.Context(), "slow", data))
+		require.NoError(t, r.putWithLongRetry(t.Context(), "slow", data))
 
 		b.frozen.Store(true)
 		began := time.Now()

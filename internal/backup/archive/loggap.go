@@ -43,7 +43,7 @@ func (h *History) NewLogGapFinder(searchFrom LogPosition, newestSegment *Upload)
 		if known || len(chains) < 2 {
 			return gap
 		}
-		for _, t := range q.class.unbrokenOwnershipIntervals(newestSegment.UID, searchFrom.Epoch, ownersSince) {
+		for _, t := range q.class.intervalsIfOwnedThroughout(newestSegment.UID, searchFrom.Epoch, ownersSince) {
 			gap = q.class.findLogGap(chains, &t)
 			if gap != (LogGap{}) {
 				break
@@ -78,13 +78,13 @@ func (h *History) HasAllLogSegmentsUpTo(last *Upload) bool {
 	return i >= 0 && h.chains[last.UID][i].first.From <= last.StreamBegan
 }
 
-// unbrokenOwnershipIntervals splits the partition's history at each change of owners. It returns the intervals from
+// intervalsIfOwnedThroughout splits the partition's history at each change of owners. It returns the intervals from
 // the one that contains fromEpoch to the one that begins at toEpoch. The node uid must be known to have been an
 // owner throughout; otherwise the result is nil.
 //
 // Only such a node can fill a gap in its archived log from its disk. A node that lost the partition may have
 // dropped its records, and a node that gained it may have received the data without the tombstones.
-func (c *partitionSetCoverage) unbrokenOwnershipIntervals(uid, fromEpoch, toEpoch uint64) []ownershipInterval {
+func (c *partitionSetCoverage) intervalsIfOwnedThroughout(uid, fromEpoch, toEpoch uint64) []ownershipInterval {
 	first := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first <= fromEpoch && fromEpoch < t.next })
 	last := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first == toEpoch })
 	if first < 0 || last < first {
@@ -110,7 +110,7 @@ func (c *partitionSetCoverage) findLogGap(chains []*logSegmentChain, t *ownershi
 	var complete []*logSegmentChain
 	for i, ch := range chains {
 		continuesCompleteChain := func(u *Upload) bool {
-			reaches := func(earlier *logSegmentChain) bool { return earlier.reachesStartOfIncrementalBackup(u) }
+			reaches := func(earlier *logSegmentChain) bool { return earlier.coversStartOfIncremental(u) }
 			return ch.coversDurationOfBackup(u, t) && u.rangeContainingPartition(c.partition).FillsLogGap &&
 				slices.ContainsFunc(complete, reaches)
 		}

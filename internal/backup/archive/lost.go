@@ -31,7 +31,7 @@ func (l lostTokenRanges) overlaps(lo, hi uint64) bool {
 
 // filterOutLostRanges returns a filter that is like wanted, but also rejects any token range that lies entirely
 // within a lost range.
-func (l lostTokenRanges) filterOutLostRanges(wanted TokenFilter) TokenFilter {
+func (l lostTokenRanges) filterOutLostRanges(wanted TokenRangeFilter) TokenRangeFilter {
 	return func(lo, hi uint64) bool {
 		return wanted(lo, hi) && !slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= lo && hi <= r.hi })
 	}

@@ -25,12 +25,12 @@ func (r *BucketClient) newPagePrefetcher(ctx context.Context) *pagePrefetcher {
 
 // openCursor starts to fetch an upload, and returns a cursor positioned before its first record. Each request
 // fetches about windowBytes, and the cursor buffers the results of two requests.
-func (f *pagePrefetcher) openCursor(u *Upload, wanted TokenFilter, windowBytes int) *cursor {
+func (f *pagePrefetcher) openCursor(u *Upload, wanted TokenRangeFilter, windowBytes int) *cursor {
 	return f.openCursorAtPart(u, 0, wanted, windowBytes)
 }
 
 // openCursorAtPart is like openCursor, but skips the upload's part objects before firstPart.
-func (f *pagePrefetcher) openCursorAtPart(u *Upload, firstPart int, wanted TokenFilter, windowBytes int) *cursor {
+func (f *pagePrefetcher) openCursorAtPart(u *Upload, firstPart int, wanted TokenRangeFilter, windowBytes int) *cursor {
 	ctx, cancel := context.WithCancel(f.ctx)
 	c := &cursor{pageReader: pageReader{ctx: ctx, upload: u, windows: make(chan fetchedPages)}, close: cancel}
 	f.running.Go(func() { f.remote.fetchPages(ctx, u, firstPart, wanted, windowBytes, c.windows) })

@@ -9,13 +9,13 @@ import (
 // maxSkippedBytes is the largest run of unwanted bytes that a request fetches to avoid a second request.
 const maxSkippedBytes = 256 << 10
 
-// A TokenFilter reports whether any token from lo to hi should be read.
-type TokenFilter func(lo, hi uint64) bool
+// A TokenRangeFilter reports whether any token from lo to hi should be read.
+type TokenRangeFilter func(lo, hi uint64) bool
 
 func acceptAllTokens(_, _ uint64) bool { return true }
 
 // TokensBetween returns a filter that accepts the tokens from first to last.
-func TokensBetween(first, last uint64) TokenFilter {
+func TokensBetween(first, last uint64) TokenRangeFilter {
 	return func(lo, hi uint64) bool { return lo <= last && hi >= first }
 }
 
@@ -35,7 +35,7 @@ type fetchedPages struct {
 // fetchPages reads the pages of u that pass the token filter, starting with the object at index firstPart. It sends
 // them on the given channel in batches of about size bytes. It stops at an error or when ctx ends.
 func (r *BucketClient) fetchPages(
-	ctx context.Context, u *Upload, firstPart int, wanted TokenFilter, size int, windows chan<- fetchedPages,
+	ctx context.Context, u *Upload, firstPart int, wanted TokenRangeFilter, size int, windows chan<- fetchedPages,
 ) {
 	defer close(windows)
 	for i := firstPart; i <= len(u.Parts); i++ {

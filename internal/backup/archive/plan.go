@@ -39,10 +39,10 @@ func (v *PointInTimeView) planRead(token uint64) readPlan {
 //
 // It picks the newest backup that meets either condition:
 //   - The backup and the log together can restore some time in [completeUntil, restoreTime].
-//   - The backup finished in (completeUntil, restoreTime], and incompleteBaseBackups does not list it. Such a
+//   - The backup finished in (completeUntil, restoreTime], and baseBackupsToSkip does not list it. Such a
 //     backup may hold writes that the log lacks, for example if an upload buffer overflowed just before shutdown.
 func (c *partitionSetCoverage) chooseBaseBackup(completeUntil, restoreTime int64) *baseBackup {
-	incomplete := c.incompleteBaseBackups(completeUntil, restoreTime)
+	incomplete := c.baseBackupsToSkip(completeUntil, restoreTime)
 	i := len(c.bases) - 1
 	for ; c.bases[i].covered.latestUpTo(restoreTime) < completeUntil; i-- {
 		if b := &c.bases[i]; b.upload != nil && completeUntil < b.ended && b.ended <= restoreTime && !slices.Contains(incomplete, b.upload) {
@@ -52,12 +52,12 @@ func (c *partitionSetCoverage) chooseBaseBackup(completeUntil, restoreTime int64
 	return &c.bases[i]
 }
 
-// incompleteBaseBackups returns the base backups that a restore must skip. Starting from one of them could lose a
+// baseBackupsToSkip returns the base backups that a restore must skip. Starting from one of them could lose a
 // write that was acknowledged at or before the time completeUntil, even after the log is replayed.
 //
 // That is possible because a base backup holds the data of just one replica. A write that the replica missed may be
 // archived only in another replica's older backup (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
-func (c *partitionSetCoverage) incompleteBaseBackups(completeUntil, restoreTime int64) (found []*Upload) {
+func (c *partitionSetCoverage) baseBackupsToSkip(completeUntil, restoreTime int64) (found []*Upload) {
 	for _, b := range slices.Backward(c.bases) {
 		switch {
 		case b.upload == nil:

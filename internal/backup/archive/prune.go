@@ -76,7 +76,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	}
 	keepFrom := p.RetentionStart(c, now)
 	obsolete, replacements := c.findObsoleteUploads(keepFrom, RetentionGracePeriod(p.Keep).Milliseconds())
-	obsolete, err := p.keepSpareTopologyCopies(ctx, c, obsolete, replacements)
+	obsolete, err := p.excludeRecentTopologyCopies(ctx, c, obsolete, replacements)
 	if err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	//  3. If B deleted those, the only readable copy of their records would be gone.
 	//
 	// TestNothingGoesBeforeItsReplacementWasRead reproduces this.
-	if err := p.verifyReplacementUploads(ctx, c, slices.Concat(replacements, c.compactionOutputs()), now); err != nil {
+	if err := p.ensureUploadsVerified(ctx, c, slices.Concat(replacements, c.compactionOutputs()), now); err != nil {
 		return err
 	}
 
@@ -160,12 +160,12 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) (unixMillis int64) {
 	return from
 }
 
-// keepSpareTopologyCopies returns the obsolete uploads, except for recent copies of the cluster topology (Placement
+// excludeRecentTopologyCopies returns the obsolete uploads, except for recent copies of the cluster topology (Placement
 // uploads). Those stay in the bucket as spares, in case the copy in use gets corrupted.
 //
 // A spare must be intact and have the same encryption key as the copy in use, so that old keys can be retired
 // (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
-func (p *Pruner) keepSpareTopologyCopies(
+func (p *Pruner) excludeRecentTopologyCopies(
 	ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload,
 ) (rest []Name, err error) {
 	copies := map[Name]encryptionKey{}
@@ -207,9 +207,9 @@ func (p *Pruner) readEncryptionKeyOf(ctx context.Context, c *Catalog, n Name) (k
 	return u.key, true, nil
 }
 
-// verifyReplacementUploads reads the header and all pages of each upload that was not verified recently. It resumes where
+// ensureUploadsVerified reads the header and all pages of each upload that was not verified recently. It resumes where
 // an interrupted call stopped, because frequent interruptions could otherwise prevent pruning forever.
-func (p *Pruner) verifyReplacementUploads(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
+func (p *Pruner) ensureUploadsVerified(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
 	if p.verified == nil {
 		p.verified = map[Name]int64{}
 		p.partlyVerified = map[Name]verificationProgress{}

@@ -35,13 +35,13 @@ type RecordSink struct {
 type Reader struct {
 	*pagePrefetcher
 	view    *PointInTimeView
-	wanted  TokenFilter
+	wanted  TokenRangeFilter
 	cursors map[*Upload]*cursor
 
 	sink    RecordSink
 	horizon uint64
 	// blocks holds the SSTable blocks in the part of the base backup that is being read. The sink has already
-	// received them. They are kept so that removePurgedSiblings can look up a key's record.
+	// received them. They are kept so that dropResurrectedSiblings can look up a key's record.
 	blocks lsm.Blocks
 	// blockRecords caches the decoded contents of the blocks field, by key. It is nil until a record is needed.
 	blockRecords map[string]replica.Record
@@ -60,7 +60,7 @@ type keyVersions struct {
 
 // NewReader returns a Reader that prefetches the pages accepted by the given filter. It cannot read any other
 // pages.
-func (v *PointInTimeView) NewReader(ctx context.Context, wanted TokenFilter) *Reader {
+func (v *PointInTimeView) NewReader(ctx context.Context, wanted TokenRangeFilter) *Reader {
 	return &Reader{pagePrefetcher: v.catalog.remote.newPagePrefetcher(ctx), view: v, wanted: wanted, cursors: map[*Upload]*cursor{}}
 }
 
@@ -261,7 +261,7 @@ func (r *Reader) flushMergedRecordsToSink() error {
 			return errors.Join(errs.Corrupt, err)
 		}
 		if hasReplayedRecord && k.all.Causal {
-			if err := r.removePurgedSiblings(k); err != nil {
+			if err := r.dropResurrectedSiblings(k); err != nil {
 				return err
 			}
 		}
@@ -273,10 +273,10 @@ func (r *Reader) flushMergedRecordsToSink() error {
 	return nil
 }
 
-// removePurgedSiblings keeps deleted values from reappearing (invariant I5). A record from the log may still carry
+// dropResurrectedSiblings keeps deleted values from reappearing (invariant I5). A record from the log may still carry
 // an old sibling value. If the base backup shows that the sibling was deleted and its tombstone purged, the sibling
 // is removed.
-func (r *Reader) removePurgedSiblings(k *keyVersions) error {
+func (r *Reader) dropResurrectedSiblings(k *keyVersions) error {
 	if lowest, err := store.OldestSiblingTimestamp(&k.all); err != nil {
 		return errors.Join(errs.Corrupt, err)
 	} else if lowest > r.horizon {

@@ -134,13 +134,13 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 		return isOld
 	}
 	isIntact := slices.Contains(r.history.backups, u)
-	return (isOld || isIntact) && !r.deletionWouldLookLikeLoss(n)
+	return (isOld || isIntact) && !r.isExpectedByIntegrityCheck(n)
 }
 
-// deletionWouldLookLikeLoss reports whether the archive's integrity check still expects an obsolete base backup to
+// isExpectedByIntegrityCheck reports whether the archive's integrity check still expects an obsolete base backup to
 // exist. Each node's log names that node's newest backup. The check expects this backup until the archive can be
 // restored to the time at which the backup ended, or later (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
-func (r *retentionPlan) deletionWouldLookLikeLoss(base Name) bool {
+func (r *retentionPlan) isExpectedByIntegrityCheck(base Name) bool {
 	last := r.history.LastLogSegment(base.UID)
 	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.LastBackupEnd
 	return isNamed && base.Through > r.history.Covered.LatestTime()

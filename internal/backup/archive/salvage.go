@@ -107,7 +107,7 @@ func (r *salvageableCluster) planRead(c *Catalog, token uint64, completeUntil, r
 	epoch := uint64(0)
 	var incomplete []*Upload
 	if h := c.History(r.cluster); h != nil {
-		incomplete = h.classOf[h.Epoch.Ring.Partition(token)].incompleteBaseBackups(completeUntil, restoreTime)
+		incomplete = h.classOf[h.Epoch.Ring.Partition(token)].baseBackupsToSkip(completeUntil, restoreTime)
 	}
 	for _, u := range slices.Backward(r.bases) {
 		x := u.rangeContainingPartition(partition)
@@ -139,7 +139,7 @@ func (r *salvageableCluster) planRead(c *Catalog, token uint64, completeUntil, r
 
 // BestEffortViewAt is like ViewAt, but returns whatever can be read, even if writes are known to be missing.
 func (c *Catalog) BestEffortViewAt(cluster string, at, now int64) (*PointInTimeView, error) {
-	covered, err := c.viewIgnoringLaterLoss(cluster, at, now)
+	covered, err := c.viewAtWithoutLossCheck(cluster, at, now)
 	if err == nil && at != 0 {
 		covered.partial = true
 		return c.ViewAtRestorePoint(covered.RestorePoint(false))

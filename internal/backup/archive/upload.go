@@ -203,7 +203,7 @@ type indexEntry struct {
 	offset, size int
 }
 
-func (e indexEntry) append(index []byte) []byte {
+func (e indexEntry) appendTo(index []byte) []byte {
 	index = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(index, e.lo), e.hi)
 	return binary.LittleEndian.AppendUint32(index, uint32(e.size))
 }

@@ -50,7 +50,7 @@ func errorfWithSentinel(kind error, format string, a ...any) error {
 // ViewAt returns the state at the given time, or the latest archived state if at is 0. cluster is a prefix of a
 // cluster ID. It is needed only if two clusters have written to the archive concurrently.
 func (c *Catalog) ViewAt(cluster string, at, now int64) (*PointInTimeView, error) {
-	v, err := c.viewIgnoringLaterLoss(cluster, at, now)
+	v, err := c.viewAtWithoutLossCheck(cluster, at, now)
 	if err != nil {
 		return nil, err
 	}
@@ -60,9 +60,9 @@ func (c *Catalog) ViewAt(cluster string, at, now int64) (*PointInTimeView, error
 	return v, v.checkUploadLagWithinLimit()
 }
 
-// viewIgnoringLaterLoss returns the state at the given time, or the latest state if at is 0. Unlike ViewAt, it does
+// viewAtWithoutLossCheck returns the state at the given time, or the latest state if at is 0. Unlike ViewAt, it does
 // not check whether missing, corrupt or overdue uploads leave the view incomplete.
-func (c *Catalog) viewIgnoringLaterLoss(cluster string, at, now int64) (*PointInTimeView, error) {
+func (c *Catalog) viewAtWithoutLossCheck(cluster string, at, now int64) (*PointInTimeView, error) {
 	histories, err := c.matchingHistories(cluster)
 	if err != nil {
 		return nil, err
@@ -124,7 +124,7 @@ func (v *PointInTimeView) checkUploadLagWithinLimit() error {
 	for _, c := range v.history.classes {
 		reachesEnough := func(b baseBackup) bool {
 			complete, _ := c.spansWithNoWriteMissing(&b, assumeStillIdleOrClosed)
-			return b.trimSpansBeforeBackup(complete).LatestTime() >= enough
+			return b.dropTimesOlderThanBackup(complete).LatestTime() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
 			return errorfWithSentinel(errs.DataLoss, "in the archive, there are writes until %s, "+
@@ -241,7 +241,7 @@ func (v *PointInTimeView) RestorePoint(writesToSameArchive bool) RestorePoint {
 // lost objects that the view needs.
 func (c *Catalog) ViewAtRestorePoint(o RestorePoint) (*PointInTimeView, error) {
 	if !o.Partial {
-		return c.viewWithoutSalvage(o)
+		return c.viewIfRestorable(o)
 	}
 	r := findSalvageableCluster(c.salvageableClusters(), o.Cluster)
 	if r == nil {
@@ -250,7 +250,7 @@ func (c *Catalog) ViewAtRestorePoint(o RestorePoint) (*PointInTimeView, error) {
 	return &PointInTimeView{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), salvage: r, partial: true}, nil
 }
 
-func (c *Catalog) viewWithoutSalvage(o RestorePoint) (*PointInTimeView, error) {
+func (c *Catalog) viewIfRestorable(o RestorePoint) (*PointInTimeView, error) {
 	histories, err := c.matchingHistories(o.Cluster)
 	if err != nil {
 		return nil, err
@@ -265,13 +265,13 @@ func (c *Catalog) viewWithoutSalvage(o RestorePoint) (*PointInTimeView, error) {
 	return v, v.checkNeededObjectsIntact(o.Cluster)
 }
 
-// ViewsCoveringWritesSince returns views that together contain all records written since v's time. That includes
+// ViewsOfChangesSince returns views that together contain all records written since v's time. That includes
 // tombstones that newer base backups no longer have.
 //
 // Each restore creates a new cluster, so the records may be spread over a chain of clusters. The chain begins with
-// v's cluster and ends with the given cluster. ViewsCoveringWritesSince fails if a restore in the chain went back
+// v's cluster and ends with the given cluster. ViewsOfChangesSince fails if a restore in the chain went back
 // to a time before v.
-func (c *Catalog) ViewsCoveringWritesSince(v *PointInTimeView, cluster string) (views []*PointInTimeView, err error) {
+func (c *Catalog) ViewsOfChangesSince(v *PointInTimeView, cluster string) (views []*PointInTimeView, err error) {
 	at := int64(never)
 	newest := c.History(cmp.Or(cluster, v.history.Cluster))
 	for h := newest; h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
@@ -311,7 +311,7 @@ func (v *PointInTimeView) WithoutBadObject(ctx context.Context, readErr error) (
 	if err != nil {
 		return nil, err
 	}
-	next, err := c.viewWithoutSalvage(v.RestorePoint(false))
+	next, err := c.viewIfRestorable(v.RestorePoint(false))
 	if err == nil {
 		next.usesEarliestBase = v.usesEarliestBase
 	}
@@ -341,7 +341,7 @@ func (v *PointInTimeView) ScanTokens(ctx context.Context, tokens []uint64, visit
 	})
 }
 
-func (v *PointInTimeView) scan(ctx context.Context, lo, hi uint64, wanted TokenFilter, visit func(*replica.KeyRecord) error) error {
+func (v *PointInTimeView) scan(ctx context.Context, lo, hi uint64, wanted TokenRangeFilter, visit func(*replica.KeyRecord) error) error {
 	for {
 		ahead := TokensBetween(lo, hi)
 		r := v.NewReader(ctx, func(first, last uint64) bool { return ahead(first, last) && wanted(first, last) })

@@ -119,7 +119,7 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	}
 	w.object = w.sealer.seal(slices.Grow(w.object, w.page.size), w.plain, encodePositionInUpload(len(w.Parts), len(w.object)))
 	w.part.Hi = w.page.hi
-	w.Index = w.page.append(w.Index)
+	w.Index = w.page.appendTo(w.Index)
 	w.Bytes += int64(w.page.size)
 	w.records = w.records[:0]
 	return w.Pause()
@@ -170,7 +170,7 @@ func (w *Writer) putObject(n Name, object []byte) error {
 	if !w.ReadBack {
 		return w.remote.put(w.ctx, n.String(), object)
 	}
-	if err := w.remote.putWithMoreRetries(w.ctx, n.String(), object); err != nil {
+	if err := w.remote.putWithLongRetry(w.ctx, n.String(), object); err != nil {
 		return err
 	}
 	stored, err := w.remote.get(w.ctx, n, 0, len(object))

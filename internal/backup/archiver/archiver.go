@@ -161,7 +161,7 @@ func (a *Archiver) releaseTombstonesOnLowDisk() {
 	var before *store.ArchivePosition
 	for a.life.SleepUnlessStopped(every + a.store.Self.TimerJitter()) {
 		held := a.store.Hold.PinnedPosition()
-		stuck := held != nil && held == before && (a.stageError(stageSend) != nil || held.Stream != a.lastLogSegment().Stream)
+		stuck := held != nil && held == before && (a.lastErrorOfStage(stageSend) != nil || held.Stream != a.lastLogSegment().Stream)
 		if stuck && a.DiskIsShort() {
 			err := a.store.Hold.Release()
 			a.life.Logger.Warn("kvstore: disk space is low while the archive is behind; "+
@@ -187,7 +187,7 @@ func (a *Archiver) newPacer(ctx context.Context) (pauseBetweenSteps func(pace.Jo
 			_ = run.Pause(ctx, a.store.Throttle.PauseDurationAfterWork(job, min(worked, longestStep)))
 			since = run.Now()
 		}
-		return run.ContextErr(ctx)
+		return run.TranslateContextErr(ctx)
 	}
 }
 
@@ -216,7 +216,7 @@ func (a *Archiver) lastLogSegment() *archive.Upload {
 	return a.mu.last
 }
 
-func (a *Archiver) stageError(s archivingStage) error {
+func (a *Archiver) lastErrorOfStage(s archivingStage) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.mu.stageErrors[s]

@@ -27,9 +27,9 @@ const (
 	maxHorizonWait  = time.Minute
 )
 
-// An auditSnapshot holds the state of the archive and of the members during an audit, the periodic check in which a
+// A bucketAuditState holds the state of the archive and of the members during an audit, the periodic check in which a
 // node lists the bucket to decide which backups it must upload.
-type auditSnapshot struct {
+type bucketAuditState struct {
 	*cluster.View
 	self    uint64
 	history *archive.History
@@ -52,7 +52,7 @@ type auditSnapshot struct {
 // An auditResult records what a check of the bucket has found: which times are restorable, and which members' data
 // is fully archived. Status uses it instead of reading the bucket.
 type auditResult struct {
-	streamAndPlacement
+	logStreamAndEpoch
 	// caughtUpStreams lists the members whose data is fully archived. Each is identified by the ID of its current
 	// sequence of log segments. The list is nil while this node's own data is not fully archived.
 	caughtUpStreams []uint64
@@ -75,17 +75,17 @@ func (a *Archiver) lastAuditResult() auditResult {
 // log segment.
 func (a *Archiver) IsCaughtUp() bool {
 	known := a.lastAuditResult()
-	return known.since != 0 && known.streamAndPlacement == a.currentStreamAndPlacement()
+	return known.since != 0 && known.logStreamAndEpoch == a.currentLogStreamAndEpoch()
 }
 
 var errVanished = errors.New("kvstore: objects that this node has just written are not in the archive; see that nothing else deletes there")
 
 // auditBucket uploads a log segment, refreshes the catalog and checks the archive's health. reports[i] is the
 // upload progress of the member v.Nodes[i]. The slice may be nil.
-func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, reports []memberProgressReport) (*auditSnapshot, error) {
+func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, reports []memberProgressReport) (*bucketAuditState, error) {
 	err := m.archiver.logUploader.flush(ctx, flushAlways)
 	last := m.archiver.lastLogSegment()
-	now := streamAndPlacement{last.Stream, archive.LastOwnershipChangeEpoch(v.Epoch)}
+	now := logStreamAndEpoch{last.Stream, archive.LastOwnershipChangeEpoch(v.Epoch)}
 	if now != m.audited {
 		m.audited = now
 		m.behindSince = run.Now()
@@ -101,7 +101,7 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 		return nil, err
 	}
 	m.catalog = catalog
-	s := &auditSnapshot{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
+	s := &bucketAuditState{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
 	if s.history == nil || !s.isLogArchivedThrough(last.Stream, last.Through) {
 		// The segment just uploaded is missing or unusable, so the bucket may have been emptied. Make the uploader
 		// recheck the bucket and upload the cluster's topology again.
@@ -120,13 +120,13 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 }
 
 // isLogArchivedThrough reports whether the given log stream has been uploaded at least up to the given time.
-func (s *auditSnapshot) isLogArchivedThrough(stream uint64, through int64) bool {
+func (s *bucketAuditState) isLogArchivedThrough(stream uint64, through int64) bool {
 	return slices.ContainsFunc(s.history.LogSegments, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
 }
 
 // recordHealthyUploaders sets s.healthyUploaders from the members' reports. It returns an error if a member writes to a
 // different bucket.
-func (s *auditSnapshot) recordHealthyUploaders(reports []memberProgressReport) (err error) {
+func (s *bucketAuditState) recordHealthyUploaders(reports []memberProgressReport) (err error) {
 	s.healthyUploaders = []uint64{s.self}
 	for i, r := range reports {
 		switch n, last := &s.Nodes[i], s.history.LastLogSegment(s.Nodes[i].UID); {
@@ -145,7 +145,7 @@ func (s *auditSnapshot) recordHealthyUploaders(reports []memberProgressReport) (
 
 // mayHaveLegacyUploader reports whether a member may still be archiving with version 0.4.0, which can omit writes.
 // New base backups repair such omissions, but are worth taking only after all members have been upgraded.
-func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberProgressReport, now int64) bool {
+func (s *bucketAuditState) mayHaveLegacyUploader(reports []memberProgressReport, now int64) bool {
 	// A node that is not idle uploads at least once a minute. Allow twice that time.
 	const lately = 2 * time.Minute
 	for i, n := range s.Nodes {
@@ -183,13 +183,13 @@ func (m *maintenanceWorker) checkArchiveHealth(h *archive.History) error {
 			return f
 		}
 	}
-	m.warnOfHarmlessObjectLoss()
+	m.warnIfUnneededObjectMissing()
 	return nil
 }
 
-// warnOfHarmlessObjectLoss warns once that the archive has lost an object that no restore needs. Whatever deleted that
+// warnIfUnneededObjectMissing warns once that the archive has lost an object that no restore needs. Whatever deleted that
 // object may also delete needed ones.
-func (m *maintenanceWorker) warnOfHarmlessObjectLoss() {
+func (m *maintenanceWorker) warnIfUnneededObjectMissing() {
 	if len(m.catalog.Defects) == 0 {
 		return
 	}
@@ -203,10 +203,10 @@ func (m *maintenanceWorker) warnOfHarmlessObjectLoss() {
 
 // fullyArchivedLogStreams divides the members by whether all their data is archived. It returns the log stream IDs
 // of the members that are fully archived, and the UIDs of those that lag.
-func (s *auditSnapshot) fullyArchivedLogStreams() (streams, laggingUIDs []uint64) {
+func (s *bucketAuditState) fullyArchivedLogStreams() (streams, laggingUIDs []uint64) {
 	isLagging := make([]bool, len(s.Nodes))
 	for p := range s.Ring.Partitions() {
-		caughtUp := s.history.CaughtUpOwners(p)
+		caughtUp := s.history.OwnersArchivedWithoutGaps(p)
 		for _, i := range s.Ring.Owners(p) {
 			isLagging[i] = isLagging[i] || !slices.Contains(caughtUp, s.Nodes[i].UID)
 		}
@@ -221,14 +221,14 @@ func (s *auditSnapshot) fullyArchivedLogStreams() (streams, laggingUIDs []uint64
 	return streams, laggingUIDs
 }
 
-func (s *auditSnapshot) shouldThisNodePrune() bool {
+func (s *bucketAuditState) shouldThisNodePrune() bool {
 	return s.healthyUploaders[0] == s.self && s.Owned.Len() > 0
 }
 
 // shouldUploadBaseBackup reports whether this node should upload the base backup of the partition. The work is
 // divided among the healthy owners that are not in excludedUIDs. Each owner gets a contiguous range of partitions,
 // so that a restore can read large sequential pieces of each backup.
-func (s *auditSnapshot) shouldUploadBaseBackup(partition int, excludedUIDs []uint64) bool {
+func (s *bucketAuditState) shouldUploadBaseBackup(partition int, excludedUIDs []uint64) bool {
 	owners := slices.DeleteFunc(s.Owners(partition), func(uid uint64) bool {
 		return uid != s.self && (!slices.Contains(s.healthyUploaders, uid) || slices.Contains(excludedUIDs, uid))
 	})
@@ -242,13 +242,13 @@ type uploadTask struct {
 	// isRenewal is set if the task only replaces an old base backup that is still usable.
 	isRenewal bool
 	// gap is set only for an incremental backup that fills a gap in the archived log.
-	gap        *gapBackupPlan
+	gap        *gapFillingBackup
 	partitions ring.Set
 }
 
 // uploadNextBackup uploads the most urgent base or incremental backup that the archive needs from this node, if
 // any.
-func (m *maintenanceWorker) uploadNextBackup(ctx context.Context, s *auditSnapshot) error {
+func (m *maintenanceWorker) uploadNextBackup(ctx context.Context, s *bucketAuditState) error {
 	tasks, isCaughtUp := m.planUploads(s)
 	m.publishAuditResult(s, isCaughtUp && s.bucketIsShared)
 	for _, c := range tasks {
@@ -309,7 +309,7 @@ type backupPlanningInputs struct {
 	rolledBackAt int64
 }
 
-func (m *maintenanceWorker) currentBackupPlanningInputs(s *auditSnapshot) backupPlanningInputs {
+func (m *maintenanceWorker) currentBackupPlanningInputs(s *bucketAuditState) backupPlanningInputs {
 	waited := run.Since(cmp.Or(m.behindSince, run.Now()))
 	c := backupPlanningInputs{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
@@ -348,9 +348,9 @@ type partitionArchiveState struct {
 	gap archive.LogGap
 }
 
-// chooseBackupRenewalAction chooses the action for a partition that this node has fully archived. Such a partition
+// actionForArchivedPartition chooses the action for a partition that this node has fully archived. Such a partition
 // needs at most a newer base backup.
-func (c *backupPlanningInputs) chooseBackupRenewalAction(s *auditSnapshot, state *partitionArchiveState) backfillAction {
+func (c *backupPlanningInputs) actionForArchivedPartition(s *bucketAuditState, state *partitionArchiveState) backfillAction {
 	makesBase := func() bool { return !c.closing && s.shouldUploadBaseBackup(state.partition, nil) }
 	switch {
 	case state.Suspect && !s.hasLegacyWriter && makesBase():
@@ -363,9 +363,9 @@ func (c *backupPlanningInputs) chooseBackupRenewalAction(s *auditSnapshot, state
 	return leaveAlone
 }
 
-// chooseCatchUpAction chooses the action for a partition that this node has not fully archived. hasIncremental is
+// actionForLaggingPartition chooses the action for a partition that this node has not fully archived. hasIncremental is
 // true if the node has already uploaded an incremental backup for it.
-func (c *backupPlanningInputs) chooseCatchUpAction(s *auditSnapshot, state *partitionArchiveState, hasIncremental bool) backfillAction {
+func (c *backupPlanningInputs) actionForLaggingPartition(s *bucketAuditState, state *partitionArchiveState, hasIncremental bool) backfillAction {
 	p := state.partition
 	// If the data directory was rolled back, the archive may contain writes that the cluster has lost. A restore
 	// could bring them back, because it replays all writes above the tombstone GC horizon of its base backup.
@@ -400,7 +400,7 @@ func (c *backupPlanningInputs) chooseCatchUpAction(s *auditSnapshot, state *part
 
 // planUploads returns the uploads to make, most urgent first. It also reports whether all of this node's partitions
 // are fully archived.
-func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp bool) {
+func (m *maintenanceWorker) planUploads(s *bucketAuditState) (_ []uploadTask, isCaughtUp bool) {
 	incremental := uploadTask{kind: archive.IncrementalBackup, partitions: s.Ring.NewSet()}
 	base := uploadTask{kind: archive.BaseBackup, partitions: s.Ring.NewSet()}
 	renewal := uploadTask{kind: archive.BaseBackup, isRenewal: true, partitions: s.Ring.NewSet()}
@@ -420,7 +420,7 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 			BackupStatus:      status,
 			partition:         p,
 			ownHorizon:        horizon,
-			caughtUpOwners:    s.history.CaughtUpOwners(p),
+			caughtUpOwners:    s.history.OwnersArchivedWithoutGaps(p),
 			missedOwnerChange: status.OwnersSinceEpoch > s.Number,
 			gap:               gapOf(p, s.Ring.Changed(p)),
 		}
@@ -442,9 +442,9 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 		}
 		var todo backfillAction
 		if isArchived {
-			todo = c.chooseBackupRenewalAction(s, &state)
+			todo = c.actionForArchivedPartition(s, &state)
 		} else {
-			todo = c.chooseCatchUpAction(s, &state, m.withIncremental.Has(p))
+			todo = c.actionForLaggingPartition(s, &state, m.withIncremental.Has(p))
 		}
 		switch todo {
 		case raiseHorizon:
@@ -486,8 +486,8 @@ func (m *maintenanceWorker) triggerGCHorizonAdvance() {
 
 // publishAuditResult saves the result of a check of the bucket, for Status to report. s is nil if this node's log
 // segments were missing from the bucket.
-func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
-	next := auditResult{streamAndPlacement: m.audited, at: m.archiver.collector.now()}
+func (m *maintenanceWorker) publishAuditResult(s *bucketAuditState, isCaughtUp bool) {
+	next := auditResult{logStreamAndEpoch: m.audited, at: m.archiver.collector.now()}
 	if s != nil {
 		last := s.history.Covered.LatestTime()
 		// Do not report times before the retention period as restorable, because they may be pruned before this
@@ -517,7 +517,7 @@ func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool
 func (m *maintenanceWorker) uploadBackupsAtClose(ctx context.Context) error {
 	// IsCaughtUp describes the archive only as of the last uploaded log segment. The upload buffer may have
 	// overflowed and dropped writes since then, which hasUnarchivedChanges detects.
-	if (m.archiver.IsCaughtUp() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.ServesReadsInOwnCentre() {
+	if (m.archiver.IsCaughtUp() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.IsReadableFromOwnDataCentre() {
 		return nil
 	}
 	for {

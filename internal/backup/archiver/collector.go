@@ -96,7 +96,7 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	c.recordEpochChangeLocked()
 	b := c.mu.batch
 	if archive.TimestampToMillis(r.Max.Stamp) > c.mu.time || run.Since(c.mu.readAt) > clockReadInterval {
-		c.updateTimeLocked()
+		c.refreshClockReadingLocked()
 		c.mu.readAt = run.Now()
 	}
 	floor := max(r.Max.Stamp, 1) - 1
@@ -117,14 +117,14 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	}
 }
 
-// updateTimeLocked reads the clock and returns the current time. The result never decreases, and no logged record
+// refreshClockReadingLocked reads the clock and returns the current time. The result never decreases, and no logged record
 // has a later timestamp.
 //
 // It also stores the result in the batch's undated epoch markers. Markers are left undated during startup, because
 // the clock may still be wrong.
-func (c *recordCollector) updateTimeLocked() (unixMillis int64) {
+func (c *recordCollector) refreshClockReadingLocked() (unixMillis int64) {
 	clock := &c.a.store.Clock
-	stamp, _ := clock.StampForClockSync(c.a.cluster.Ready())
+	stamp, _ := clock.TimestampForClockSync(c.a.cluster.Ready())
 	c.mu.time = max(c.mu.time, archive.TimestampToMillis(max(stamp, clock.Last())))
 	marks := c.mu.batch.markers
 	for i := len(marks) - 1; i >= 0 && marks[i].Time == 0; i-- {
@@ -136,7 +136,7 @@ func (c *recordCollector) updateTimeLocked() (unixMillis int64) {
 func (c *recordCollector) now() (unixMillis int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.updateTimeLocked()
+	return c.refreshClockReadingLocked()
 }
 
 // advanceTime returns the current time, after moving the collector's clock forward by at least a millisecond. A
@@ -145,7 +145,7 @@ func (c *recordCollector) advanceTime() (unixMillis int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.time++
-	return c.updateTimeLocked()
+	return c.refreshClockReadingLocked()
 }
 
 // lastClockReading returns the time at which the collector last read or advanced its clock. Records are labelled
@@ -163,11 +163,11 @@ func (c *recordCollector) highestLoggedTimestamp() uint64 {
 	return c.mu.stamps.ceiling
 }
 
-// hasOverflowedSince reports whether records may be missing after the log segment that ends at the given time.
-func (c *recordCollector) hasOverflowedSince(through int64) bool {
+// hasDroppedRecordsSince reports whether records may be missing after the log segment that ends at the given time.
+func (c *recordCollector) hasDroppedRecordsSince(unixMillis int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.overflowedAt >= through
+	return c.mu.overflowedAt >= unixMillis
 }
 
 func (c *recordCollector) uploadTriggerBytes() int {
@@ -201,7 +201,7 @@ func (c *recordCollector) recordEpochChangeLocked() {
 	c.mu.place = place
 	c.mu.lastOwnershipChangeEpoch = archive.LastOwnershipChangeEpoch(place.Epoch)
 	c.mu.everStoredPartitions = c.mu.everStoredPartitions || place.Held.Len() > 0
-	// Make the next addRecord call run updateTimeLocked, so that the epoch change is dated before any record
+	// Make the next addRecord call run refreshClockReadingLocked, so that the epoch change is dated before any record
 	// follows it.
 	c.mu.readAt = time.Time{}
 	if len(b.markers) >= maxEpochMarkers {
@@ -209,13 +209,13 @@ func (c *recordCollector) recordEpochChangeLocked() {
 	}
 	if b.acceptsEpochMarker(c.mu.lastOwnershipChangeEpoch) {
 		// If the batch is full, date the epoch change at the batch's end. If not, b.through is 0, and
-		// updateTimeLocked fills in the time later.
+		// refreshClockReadingLocked fills in the time later.
 		marker := archive.EpochMarker{Time: b.through, Epoch: place.Number, Placement: c.mu.lastOwnershipChangeEpoch}
 		b.markers = append(b.markers, marker)
 		b.epochs = append(b.epochs, place.Epoch)
 	}
 	if c.a.cluster.Ready() {
-		c.updateTimeLocked()
+		c.refreshClockReadingLocked()
 	}
 	c.a.logUploader.wake.Set()
 }
@@ -237,7 +237,7 @@ func (b *logBatch) acceptsEpochMarker(placement uint64) bool {
 // of log segments are strictly ascending.
 func (c *recordCollector) endBatchLocked() {
 	b := c.mu.batch
-	now := c.updateTimeLocked()
+	now := c.refreshClockReadingLocked()
 	c.mu.time = max(now, b.markers[0].Time+1)
 	b.through = cmp.Or(b.through, c.mu.time)
 }

@@ -55,23 +55,23 @@ func (r *logUploadRateMeter) sustainedBytesPerSecond(now time.Time) float64 {
 	return min(r.short, r.long)
 }
 
-// A trafficBudget is a leaky-bucket rate limiter for the bytes that archive housekeeping transfers.
-type trafficBudget struct {
+// A bandwidthLimiter is a leaky-bucket rate limiter for the bytes that archive housekeeping transfers.
+type bandwidthLimiter struct {
 	bytes float64
 	at    time.Time
 }
 
 // chargeAndComputePause adds traffic, and returns how long the job must pause to stay within the given bytes per
 // second.
-func (b *trafficBudget) chargeAndComputePause(now time.Time, bytes int64, bytesPerSecond float64) time.Duration {
+func (b *bandwidthLimiter) chargeAndComputePause(now time.Time, bytes int64, bytesPerSecond float64) time.Duration {
 	b.bytes = max(b.bytes-now.Sub(b.at).Seconds()*bytesPerSecond, 0) + float64(bytes)
 	b.at = now
 	return time.Duration(max(b.bytes-housekeepingBurstBytes, 0) / bytesPerSecond * float64(time.Second)).Round(time.Millisecond)
 }
 
-// trafficBytesForThrottling returns the bucket traffic so far that counts against the housekeeping limit: the bytes
+// housekeepingBytesUsed returns the bucket traffic so far that counts against the housekeeping limit: the bytes
 // written, plus 1/readsPerWrite of the bytes read. Uploads of new log segments are not counted.
-func (a *Archiver) trafficBytesForThrottling() int64 {
+func (a *Archiver) housekeepingBytesUsed() int64 {
 	read, written := a.Remote.BulkBytesTransferred()
 	return written + read/readsPerWrite
 }
@@ -82,13 +82,13 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 	a := m.archiver
 	pause := a.newPacer(ctx)
 	waiting, small := archive.CountSegmentsToCompact(m.ownSegments, a.Keep)
-	charged := a.trafficBytesForThrottling()
+	charged := a.housekeepingBytesUsed()
 	// Base backups must be renewed and verified even if there are few writes. Allow enough extra bandwidth to
 	// transfer the whole store once per RetentionGracePeriod, which is a day at most.
 	renewalRate := float64(a.store.Engine().Metrics().TableBytes) / archive.RetentionGracePeriod(a.Keep).Seconds()
 	return func() error {
-		for a.currentStreamAndPlacement() == m.audited {
-			traffic := a.trafficBytesForThrottling() - charged
+		for a.currentLogStreamAndEpoch() == m.audited {
+			traffic := a.housekeepingBytesUsed() - charged
 			charged += traffic
 			a.mu.Lock()
 			isOverdue := waiting+len(a.mu.newSegments) > maxWaitingSegments || small > maxWaitingSmallSegments
@@ -143,7 +143,7 @@ func (m *maintenanceWorker) compactOwnLog(ctx context.Context) {
 		}
 		var err error
 		m.ownSegments, err = m.compactLogSegments(ctx, m.ownSegments, inputs)
-		m.recordCleanupResult(ctx, err)
+		m.recordPruneOrCompactResult(ctx, err)
 		isAuditDue := m.auditWanted.Load() || (!m.unfinished && run.Now().After(m.nextAuditTime()))
 		if err != nil || isAuditDue {
 			return

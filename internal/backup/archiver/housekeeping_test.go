@@ -23,7 +23,7 @@ func TestLogRateFollowsSteadyLoadButNotBursts(t *testing.T) {
 }
 
 func TestTrafficBudgetLimitsTheRateAfterABurst(t *testing.T) {
-	var budget trafficBudget
+	var budget bandwidthLimiter
 	now := time.Unix(1, 0)
 	require.Zero(t, budget.chargeAndComputePause(now, housekeepingBurstBytes, 1000))
 	require.Equal(t, 2*time.Second, budget.chargeAndComputePause(now, 2000, 1000))

@@ -34,7 +34,7 @@ const (
 	loaderBytes = 64 << 20
 )
 
-// OnEpochEntered implements cluster.InitialDataSource. It is called when the node enters an epoch.
+// OnEpochEntered implements cluster.RestoreSource. It is called when the node enters an epoch.
 func (r *Restorer) OnEpochEntered(e *topology.Epoch) {
 	if r.Store.Loading.PendingPartitions() != nil {
 		origin, _ := archive.ParseRestorePoint(e.Origin) // Restorer.load reports a parse error.
@@ -46,7 +46,7 @@ func (r *Restorer) OnEpochEntered(e *topology.Epoch) {
 	r.becameMember.Set()
 }
 
-// StillLoadingError implements cluster.InitialDataSource. It returns an error that says how many partitions are loaded.
+// StillLoadingError implements cluster.RestoreSource. It returns an error that says how many partitions are loaded.
 func (r *Restorer) StillLoadingError() error {
 	owned := r.Store.Place().Owned.Len()
 	err := fmt.Errorf("restoring: %d of this node's %d partitions are loaded", owned-r.Store.Loading.PendingPartitions().Len(), owned)
@@ -167,9 +167,9 @@ type partitionLoader struct {
 	bytes    atomic.Int64
 }
 
-// A readRangeFunc passes the records in the token range [lo, hi] to the storage engine's bulk loader, and returns
+// An ingestTokenRangeFunc passes the records in the token range [lo, hi] to the storage engine's bulk loader, and returns
 // their total size.
-type readRangeFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
+type ingestTokenRangeFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
 // loaderConcurrency returns how many ranges of partitions to restore concurrently, if reading each takes
 // readerBytes of memory. readerBytes can be large, because each reader merges all log segments, and a bulk load may
@@ -242,7 +242,7 @@ func (l *partitionLoader) loadFromArchive(ctx context.Context) error {
 			return err
 		}
 	}
-	for err := l.loadPendingPartitions(ctx, l.loadFromArchiveView); err != nil; err = l.loadPendingPartitions(ctx, l.loadFromArchiveView) {
+	for err := l.loadPendingPartitions(ctx, l.loadPartitionsFromArchive); err != nil; err = l.loadPendingPartitions(ctx, l.loadPartitionsFromArchive) {
 		view, err := l.view.WithoutBadObject(ctx, err)
 		if err != nil {
 			return err
@@ -302,7 +302,7 @@ func formatRanges(numbers []int) string {
 // incompletely, or "" if there are none.
 func (r *Restorer) PartialRestoreWarning() string { return *cmp.Or(r.partialWarning.Load(), new("")) }
 
-func (l *partitionLoader) loadFromArchiveView(ctx context.Context, toLoad ring.Set) error {
+func (l *partitionLoader) loadPartitionsFromArchive(ctx context.Context, toLoad ring.Set) error {
 	partitions := l.place.Ring
 	reader := l.view.NewReader(ctx, func(lo, hi uint64) bool {
 		p := partitions.Partition(lo)
@@ -333,7 +333,7 @@ func (l *partitionLoader) loadFromArchiveView(ctx context.Context, toLoad ring.S
 }
 
 // ingest loads the partitions in toLoad through the given function, and commits them to the store in chunks.
-func (l *partitionLoader) ingest(ctx context.Context, toLoad ring.Set, read readRangeFunc) error {
+func (l *partitionLoader) ingest(ctx context.Context, toLoad ring.Set, read ingestTokenRangeFunc) error {
 	for toLoad.Len() > 0 && ctx.Err() == nil {
 		done := l.place.Ring.NewSet()
 		bytes := 0
@@ -360,5 +360,5 @@ func (l *partitionLoader) ingest(ctx context.Context, toLoad ring.Set, read read
 		l.restorer.lastLoadError.Store(nil)
 		l.restorer.Life.Logger.Info("kvstore: "+l.restorer.StillLoadingError().Error(), "bytes", l.bytes.Add(int64(bytes)))
 	}
-	return run.ContextErr(ctx)
+	return run.TranslateContextErr(ctx)
 }

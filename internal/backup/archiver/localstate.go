@@ -105,9 +105,9 @@ func (l *LocalState) update(edit func(*savedState)) {
 	}
 }
 
-// predatesLogSegment reports whether the data directory was rolled back to a state from before this node uploaded the
+// wasRolledBackBefore reports whether the data directory was rolled back to a state from before this node uploaded the
 // given log segment.
-func (r savedState) predatesLogSegment(segment *archive.Upload) bool {
+func (r savedState) wasRolledBackBefore(segment *archive.Upload) bool {
 	switch segment.RunID {
 	case 0:
 		// Version 0.4.0 did not record which run wrote a log segment.
@@ -135,7 +135,7 @@ func (up *logUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 		if _, isDefect := errors.AsType[*archive.BadObjectError](err); err != nil && !isDefect {
 			return err
 		}
-		isOlder = err == nil && known.predatesLogSegment(segment)
+		isOlder = err == nil && known.wasRolledBackBefore(segment)
 	}
 	if isOlder || known.IsBackup || known.PutBack != 0 {
 		if err := up.checkMembershipNotRolledBack(ctx); err != nil {

@@ -55,8 +55,8 @@ type gapTimestampRange struct {
 	generation store.EpochAndLossCount
 }
 
-// A gapBackupPlan describes an incremental backup that supplies the records missing from the node's archived log.
-type gapBackupPlan struct {
+// A gapFillingBackup describes an incremental backup that supplies the records missing from the node's archived log.
+type gapFillingBackup struct {
 	gapTimestampRange
 	pin   *store.ArchivePosition
 	epoch uint64
@@ -106,7 +106,7 @@ func (a *Archiver) recordBufferOverflow(ended store.ArchivedSegment, next *logBa
 
 // newLogGapFinder returns a function that finds, for partition p, the oldest gap in this node's archived log that
 // an incremental backup can fill.
-func (s *auditSnapshot) newLogGapFinder() func(p int, ownersSince uint64) archive.LogGap {
+func (s *bucketAuditState) newLogGapFinder() func(p int, ownersSince uint64) archive.LogGap {
 	if s.pin == nil || s.pin.Stream == s.last.Stream {
 		return func(int, uint64) archive.LogGap { return archive.LogGap{} }
 	}
@@ -115,7 +115,7 @@ func (s *auditSnapshot) newLogGapFinder() func(p int, ownersSince uint64) archiv
 
 // planUploadForOldestLogGap plans an incremental backup of the partitions with the oldest gap in their archived log. Taking
 // the oldest first prevents starvation if the upload buffer keeps overflowing.
-func (m *maintenanceWorker) planUploadForOldestLogGap(s *auditSnapshot, gaps map[int]archive.LogGap) uploadTask {
+func (m *maintenanceWorker) planUploadForOldestLogGap(s *bucketAuditState, gaps map[int]archive.LogGap) uploadTask {
 	if len(gaps) == 0 {
 		return uploadTask{}
 	}
@@ -132,8 +132,8 @@ func (m *maintenanceWorker) planUploadForOldestLogGap(s *auditSnapshot, gaps map
 // planBackupForGap plans the smallest incremental backup that fills a gap in the archived log. If the missing
 // records' timestamps are unknown, the backup uses the tombstone GC horizons from before the gap (s.pin.Horizons),
 // and includes every newer record.
-func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBackupPlan {
-	fill := &gapBackupPlan{pin: s.pin, epoch: gap.Epoch}
+func (a *Archiver) planBackupForGap(s *bucketAuditState, gap archive.LogGap) *gapFillingBackup {
+	fill := &gapFillingBackup{pin: s.pin, epoch: gap.Epoch}
 	fill.ceiling = math.MaxUint64
 	fill.generation = a.store.EpochAndLossCount(0)
 	a.mu.Lock()
@@ -169,7 +169,7 @@ func (a *Archiver) saveUnarchivedTimestampBounds() {
 		if stamp <= saved || a.store.Damage.NeedsRecovery() {
 			continue
 		}
-		if err := a.store.Floors.RaiseLateWriteThreshold(stamp); err != nil {
+		if err := a.store.Floors.TrackWritesUpToTimestamp(stamp); err != nil {
 			continue
 		}
 		last := a.awaitNextLogSegment()
@@ -206,12 +206,12 @@ func (a *Archiver) hasUnfilledLogGap() bool {
 		return false
 	}
 	hasEarlierGap := pin.Stream != last.Stream && a.logUploader.gapsFilledBeforeStream.Load() != last.Stream
-	return hasEarlierGap || a.collector.hasOverflowedSince(last.Through)
+	return hasEarlierGap || a.collector.hasDroppedRecordsSince(last.Through)
 }
 
 // maxWaitForPeerLogUploads returns how long to wait for the other members to archive their writes from before the last
 // change of owners. It returns 0 if there is no member to wait for.
-func (s *auditSnapshot) maxWaitForPeerLogUploads(reports []memberProgressReport) (limit time.Duration) {
+func (s *bucketAuditState) maxWaitForPeerLogUploads(reports []memberProgressReport) (limit time.Duration) {
 	placement := archive.LastOwnershipChangeEpoch(s.Epoch)
 	for i, r := range reports {
 		// Check whether the member has uploaded its log since the owners changed. A member uploads its log before
@@ -234,7 +234,7 @@ func (s *auditSnapshot) maxWaitForPeerLogUploads(reports []memberProgressReport)
 //
 // Only one goroutine may call ShouldDelayPartitionMove.
 func (a *Archiver) ShouldDelayPartitionMove(v *cluster.View, next *topology.Epoch) bool {
-	if !canPartitionMoveWait(v, next) {
+	if !isNonUrgentPartitionMove(v, next) {
 		return false
 	}
 	if !a.isAnyOwnerFillingLogGap(v) {
@@ -259,10 +259,10 @@ func (a *Archiver) isAnyOwnerFillingLogGap(v *cluster.View) bool {
 	return false
 }
 
-// canPartitionMoveWait reports whether the next epoch may be postponed while the archive catches up. That is
+// isNonUrgentPartitionMove reports whether the next epoch may be postponed while the archive catches up. That is
 // allowed if the epoch starts or completes a partition move that is not urgent. A move is urgent if it adds
 // replicas, if an owner is down or lost, or if a member is shutting down. Cancelling a move is never postponed.
-func canPartitionMoveWait(v *cluster.View, next *topology.Epoch) bool {
+func isNonUrgentPartitionMove(v *cluster.View, next *topology.Epoch) bool {
 	starts := v.Move == nil && next.Move != nil
 	ends := v.Move != nil && next.Move == nil
 	completes := ends && !slices.Equal(next.Ring.Nodes(), v.Ring.Nodes())

@@ -113,8 +113,8 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 		}
 	}
 	var pinPoint *store.ArchivePosition
-	if when == flushAtClose || up.shouldReleaseTombstones() {
-		pinPoint = up.archiver.store.Hold.CapturePosition()
+	if when == flushAtClose || up.shouldAdvanceRetentionPin() {
+		pinPoint = up.archiver.store.Hold.CaptureArchivePosition()
 		up.pinSampledAt = run.Now()
 	}
 	if when == flushIfDue && !up.isUploadDue() {
@@ -135,12 +135,12 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	return up.uploadBatch(ctx, when == flushAtClose)
 }
 
-// shouldReleaseTombstones reports whether it is time to advance the retention pin, the log position after which the
+// shouldAdvanceRetentionPin reports whether it is time to advance the retention pin, the log position after which the
 // store keeps all tombstones. That is the case every pinInterval, and if there is no pin yet.
 //
 // It is also the case as soon as partitions change owners. Until the pin has passed that change, the node could not
 // fill a gap in the archived log for the partitions that it has gained.
-func (up *logUploader) shouldReleaseTombstones() bool {
+func (up *logUploader) shouldAdvanceRetentionPin() bool {
 	pin := up.archiver.store.Hold.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()
 	return isOutdated || run.Since(up.pinSampledAt) >= pinInterval

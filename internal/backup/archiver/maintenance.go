@@ -41,9 +41,9 @@ const (
 // owners. The node then reads the bucket and plans again.
 var errInterrupted = errors.New("kvstore: interrupted")
 
-// A streamAndPlacement identifies this node's current gapless sequence of log segments, and the current assignment
+// A logStreamAndEpoch identifies this node's current gapless sequence of log segments, and the current assignment
 // of partitions to owners. When either changes, the node must check again what the archive lacks.
-type streamAndPlacement struct{ stream, ownershipEpoch uint64 }
+type logStreamAndEpoch struct{ stream, ownershipEpoch uint64 }
 
 // maintenanceWorker audits the bucket, uploads base and incremental backups, compacts log segments and prunes. Its fields
 // are owned by loop, and by Close after loop has returned.
@@ -57,7 +57,7 @@ type maintenanceWorker struct {
 	catalog *archive.Catalog
 	pruner  archive.Pruner
 
-	audited   streamAndPlacement
+	audited   logStreamAndEpoch
 	auditedAt time.Time
 	// behindSince is the time since which some of this node's partitions are not fully archived, or zero.
 	behindSince time.Time
@@ -71,7 +71,7 @@ type maintenanceWorker struct {
 	// for compaction.
 	ownSegments []*archive.Upload
 
-	budget trafficBudget
+	budget bandwidthLimiter
 	// nextRenewal is the next partition in the round-robin replacement of old base backups.
 	nextRenewal int
 	// auditFailed is set if the last check of the bucket's contents ended in an error.
@@ -95,8 +95,8 @@ type maintenanceWorker struct {
 	lastLoggedDefect string
 }
 
-func (a *Archiver) currentStreamAndPlacement() streamAndPlacement {
-	return streamAndPlacement{a.lastLogSegment().Stream, a.collector.lastOwnershipChangeEpoch()}
+func (a *Archiver) currentLogStreamAndEpoch() logStreamAndEpoch {
+	return logStreamAndEpoch{a.lastLogSegment().Stream, a.collector.lastOwnershipChangeEpoch()}
 }
 
 func (m *maintenanceWorker) loop() {
@@ -111,7 +111,7 @@ func (m *maintenanceWorker) loop() {
 			return
 		}
 		wanted := m.auditWanted.Swap(false)
-		isDue := wanted || m.archiver.currentStreamAndPlacement() != m.audited || !run.Now().Before(next)
+		isDue := wanted || m.archiver.currentLogStreamAndEpoch() != m.audited || !run.Now().Before(next)
 		if !isDue {
 			isDue = m.pollForBucketChanges(ctx)
 		}
@@ -199,7 +199,7 @@ func (m *maintenanceWorker) auditAndBackfill(ctx context.Context) {
 	}
 	m.requestUploadsFromMembers(ctx, v, 0)
 	if s.shouldThisNodePrune() {
-		m.recordCleanupResult(ctx, m.pruneAndCompact(ctx, v, s.history))
+		m.recordPruneOrCompactResult(ctx, m.pruneAndCompact(ctx, v, s.history))
 	}
 	m.prunedAt = run.Now()
 }
@@ -227,9 +227,9 @@ func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cl
 	}
 }
 
-// recordCleanupResult records the result of compaction or pruning. If they found a defective object, it schedules a
+// recordPruneOrCompactResult records the result of compaction or pruning. If they found a defective object, it schedules a
 // bucket audit to replace the data.
-func (m *maintenanceWorker) recordCleanupResult(ctx context.Context, err error) {
+func (m *maintenanceWorker) recordPruneOrCompactResult(ctx context.Context, err error) {
 	if defect, ok := errors.AsType[*archive.BadObjectError](err); ok {
 		var without *archive.Catalog
 		without, err = m.catalog.RefreshExcludingDefect(ctx, defect)

@@ -42,7 +42,7 @@ type RestoreSource struct {
 	IfArchived, AllowPartial bool
 }
 
-// A Restorer chooses and loads the initial data of a new cluster. It implements cluster.InitialDataSource. Its
+// A Restorer chooses and loads the initial data of a new cluster. It implements cluster.RestoreSource. Its
 // exported fields must be set before cluster.Listen.
 type Restorer struct {
 	Life     *run.Lifecycle
@@ -82,7 +82,7 @@ type notReadyError struct{ error }
 func (d notReadyError) Unwrap() []error { return []error{d.error, errs.NotReady} }
 
 // ChooseInitialData selects the backup from which a new cluster starts. It returns the encoded restore point and a
-// hash of its source, or zero values if the cluster starts empty. It implements cluster.InitialDataSource.
+// hash of its source, or zero values if the cluster starts empty. It implements cluster.RestoreSource.
 func (r *Restorer) ChooseInitialData(mayWait bool) (origin string, source uint64, err error) {
 	if r.Source == nil && r.Archiver == nil {
 		return "", 0, nil

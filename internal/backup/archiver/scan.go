@@ -39,7 +39,7 @@ type partitionScanner struct {
 	blockBytes int
 	blocks     []byte
 	// gap is set if the backup fills a gap in the archived log.
-	gap *gapBackupPlan
+	gap *gapFillingBackup
 	// hasOmitted is set if this backup fills a gap in the archived log, and has skipped a record that is newer than
 	// the gap. A restore must get that record from the log.
 	hasOmitted bool
@@ -130,8 +130,8 @@ func (m *maintenanceWorker) uploadPartitions(
 		// gap, and to y afterwards. The scan sees only y and skips it, so the backup has neither value. With the
 		// later end time, every restore that uses the backup gets y from the log.
 		//
-		// AwaitWriteObservers fails only if the engine has stopped accepting writes.
-		_ = s.store.AwaitWriteObservers()
+		// AwaitAllStartedWrites fails only if the engine has stopped accepting writes.
+		_ = s.store.AwaitAllStartedWrites()
 		s.Through = m.archiver.collector.advanceTime()
 	}
 	s.Clock = m.archiver.store.Clock.Last()
@@ -151,7 +151,7 @@ func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask)
 	}
 	pause := m.archiver.newPacer(ctx)
 	return func() error {
-		now := m.archiver.currentStreamAndPlacement()
+		now := m.archiver.currentLogStreamAndEpoch()
 		if now.stream != m.audited.stream || (now.ownershipEpoch != m.audited.ownershipEpoch && task.gap == nil) {
 			return errInterrupted
 		}

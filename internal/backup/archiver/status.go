@@ -76,18 +76,18 @@ func (a *Archiver) localReport() memberProgressReport {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
 	}
-	if known.streamAndPlacement == (streamAndPlacement{last.Stream, a.collector.lastOwnershipChangeEpoch()}) {
+	if known.logStreamAndEpoch == (logStreamAndEpoch{last.Stream, a.collector.lastOwnershipChangeEpoch()}) {
 		r.Since = known.since
 		r.Counting = known.caughtUpStreams
 	}
 	r.FillsGap = a.hasUnfilledLogGap()
-	failed := cmp.Or(a.stageError(stageSend), a.stageError(stageBackfill))
+	failed := cmp.Or(a.lastErrorOfStage(stageSend), a.lastErrorOfStage(stageBackfill))
 	r.Able = failed == nil && !a.store.Damage.NeedsRecovery()
 	if failed == nil && a.LocalState.get().PutBack != 0 {
 		failed = errStaleDirectory
 	}
-	fault := cmp.Or(failed, a.stageError(stageFindEarlierUploads), a.stageError(stageAudit),
-		a.stageError(stageCheckRestoreSource), a.stageError(stageCleanup))
+	fault := cmp.Or(failed, a.lastErrorOfStage(stageFindEarlierUploads), a.lastErrorOfStage(stageAudit),
+		a.lastErrorOfStage(stageCheckRestoreSource), a.lastErrorOfStage(stageCleanup))
 	if fault != nil {
 		r.Fault = strings.TrimPrefix(fault.Error(), "kvstore: ")
 	}
@@ -96,7 +96,7 @@ func (a *Archiver) localReport() memberProgressReport {
 
 func (a *Archiver) handleReportRequest(_ *cluster.View, key []byte) []byte {
 	if len(key) >= 8 {
-		a.requestLogUploadThrough(int64(binary.LittleEndian.Uint64(key)))
+		a.triggerLogUploadUpTo(int64(binary.LittleEndian.Uint64(key)))
 	}
 	for i := 8; i+8 <= len(key); i += 8 {
 		if binary.LittleEndian.Uint64(key[i:]) == a.store.Self.UID && a.lastLogSegment().Through != 0 {
@@ -109,11 +109,11 @@ func (a *Archiver) handleReportRequest(_ *cluster.View, key []byte) []byte {
 	return append(head.AppendHead(nil), text...)
 }
 
-// requestLogUploadThrough makes this node upload a log segment that reaches the given time. The time comes from
+// triggerLogUploadUpTo makes this node upload a log segment that reaches the given time. The time comes from
 // another member, so it is capped at this node's time plus the largest allowed clock skew.
-func (a *Archiver) requestLogUploadThrough(through int64) {
-	if last := a.lastLogSegment().Through; last != 0 && through > max(last, a.logUploader.requestedThrough.Load()) {
-		a.logUploader.requestedThrough.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
+func (a *Archiver) triggerLogUploadUpTo(unixMillis int64) {
+	if last := a.lastLogSegment().Through; last != 0 && unixMillis > max(last, a.logUploader.requestedThrough.Load()) {
+		a.logUploader.requestedThrough.Store(min(unixMillis, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
 		a.logUploader.wake.Set()
 	}
 }

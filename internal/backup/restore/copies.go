@@ -86,7 +86,7 @@ func (c *BackupSet) open(
 	newest := store.NewestByEpoch(contents)
 	c.Epoch = newest.Place.Epoch
 	for _, src := range c.sources {
-		src.horizonValid = src.contents.OwnedPartitions(newest)
+		src.horizonValid = src.contents.RestorablePartitions(newest)
 		if err := src.copyHints(hintStore); err != nil {
 			return store.WrapRestoreSourceError(src.dir, err)
 		}

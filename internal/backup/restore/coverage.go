@@ -72,7 +72,7 @@ func (v *Coverage) countIncompletePartitions(backups []*store.DirSummary, byMemb
 	missing := r.Select(func(int) bool { return true })
 	complete := map[*store.DirSummary]ring.Set{}
 	for _, c := range backups {
-		owned := c.OwnedPartitions(v.newest)
+		owned := c.RestorablePartitions(v.newest)
 		missing = missing.Without(owned.Without(c.Lost))
 		complete[c] = owned.Without(c.Incomplete)
 	}

@@ -19,9 +19,9 @@ type tableOverlayFS struct {
 	tables map[string]string
 }
 
-// redirectOrCopyFile makes the file at srcPath available as dstPath. For a table, it creates an empty placeholder
+// addEngineFile makes the file at srcPath available as dstPath. For a table, it creates an empty placeholder
 // whose reads go to srcPath. It copies the engine's other files, and ignores unrelated files.
-func (b tableOverlayFS) redirectOrCopyFile(srcPath, dstPath string) error {
+func (b tableOverlayFS) addEngineFile(srcPath, dstPath string) error {
 	table := path.Ext(srcPath) == ".table"
 	ofLog := strings.HasSuffix(srcPath, ".log") || strings.HasSuffix(srcPath, ".log.empty")
 	if !table && !ofLog && !slices.Contains([]string{"manifest", "checkpoint", "checkpoint.tmp"}, path.Base(srcPath)) {
@@ -54,7 +54,7 @@ func (b tableOverlayFS) addColdTables(from, to string) error {
 		names, _ := b.List(path.Join(from, engine))
 		err = cmp.Or(err, b.MkdirAll(path.Join(to, engine)))
 		for _, name := range names {
-			err = cmp.Or(err, b.redirectOrCopyFile(path.Join(from, engine, name), path.Join(to, engine, name)))
+			err = cmp.Or(err, b.addEngineFile(path.Join(from, engine, name), path.Join(to, engine, name)))
 		}
 	}
 	return err

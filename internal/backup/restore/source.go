@@ -71,7 +71,7 @@ func (src *source) open(life *run.Lifecycle, fsys vfs.FS, coldDir, workDir strin
 	}
 	view := tableOverlayFS{fsys, map[string]string{}}
 	for _, name := range names {
-		if err := view.redirectOrCopyFile(path.Join(data, name), path.Join(workDir, name)); err != nil {
+		if err := view.addEngineFile(path.Join(data, name), path.Join(workDir, name)); err != nil {
 			return err
 		}
 	}

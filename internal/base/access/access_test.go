@@ -93,7 +93,7 @@ func TestPrefixesAgainstASearchOfAll(t *testing.T) {
 		require.Equal(t, covers, newPrefixTree(given).covers(name))
 		require.Equal(t, covers || longer, newPrefixTree(given).overlapsPrefix(name))
 
-		narrowed, _ := newPrefixTree(given).longestEquivalentPrefix(name)
+		narrowed, _ := newPrefixTree(given).narrowPrefixToCoveredNames(name)
 		require.True(t, strings.HasPrefix(narrowed, name))
 		key := name + word.Draw(t, "rest")
 		require.True(t, !newPrefixTree(given).covers(key) || strings.HasPrefix(key, narrowed), "a visible key is left out")

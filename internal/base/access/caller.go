@@ -97,7 +97,7 @@ func (c *Caller) Grant() (grantName string) {
 func (c *Caller) SeesAll() (canReadAllKeys bool) { return c.May(Follow, "") }
 
 // Readable returns the sorted key prefixes that the caller may read.
-func (c *Caller) Readable() (prefixes []string) {
+func (c *Caller) Readable() (readableKeyPrefixes []string) {
 	if r := c.rights(); r != nil {
 		return r.read.list()
 	}
@@ -119,7 +119,7 @@ func (c *Caller) Sees(key string) (canRead bool) { return c.May(Read, key) }
 //
 // The empty prefix is never extended, because the scan would then miss keys in key groups. Access to such a key
 // depends on its group's name, but the encoded key does not start with that name.
-func (c *Caller) Narrow(scanPrefix string) (longerPrefix string) {
+func (c *Caller) Narrow(scanPrefix string) (prefixOfReadableKeys string) {
 	if scanPrefix == "" {
 		return ""
 	}
@@ -130,12 +130,12 @@ func (c *Caller) Narrow(scanPrefix string) (longerPrefix string) {
 // NarrowUngrouped is like Narrow, but also extends the empty prefix. A scan with the extended prefix finds every
 // readable key outside key groups, but may miss keys inside them. ok is false if the caller cannot read any key
 // that starts with scanPrefix.
-func (c *Caller) NarrowUngrouped(scanPrefix string) (longerPrefix string, ok bool) {
+func (c *Caller) NarrowUngrouped(scanPrefix string) (prefixOfReadableKeys string, ok bool) {
 	r := c.rights()
 	if r == nil {
 		return scanPrefix, false
 	}
-	return r.read.longestEquivalentPrefix(scanPrefix)
+	return r.read.narrowPrefixToCoveredNames(scanPrefix)
 }
 
 // May reports whether the caller may perform an operation of the given class on target. For List and Follow, target
@@ -266,7 +266,7 @@ func RedactKeys(text string) string { return quotedString.ReplaceAllString(text,
 
 // Conceal redacts keys from the error of a scan or watch, unless the caller may read all keys. Such an error may
 // name the key that the node was reading.
-func (c *Caller) Conceal(err error) (redacted error) {
+func (c *Caller) Conceal(err error) (errWithKeysRedacted error) {
 	if err == nil || c.SeesAll() {
 		return err
 	}
@@ -305,16 +305,16 @@ func MarkMonitoringCall(ctx context.Context) context.Context {
 // MarkMonitoringCall.
 func IsMonitoringCall(ctx context.Context) bool { return ctx.Value(monitoringContextKey{}) != nil }
 
-type diagnosticsViewerContextKey struct{}
+type reportRequesterContextKey struct{}
 
-// ContextWithDiagnosticsViewer returns a context that restricts diagnostic reports, such as the hot keys, to the keys that c
+// ContextWithReportRequester returns a context that restricts diagnostic reports, such as the hot keys, to the keys that c
 // may read.
-func ContextWithDiagnosticsViewer(ctx context.Context, c *Caller) context.Context {
-	return context.WithValue(ctx, diagnosticsViewerContextKey{}, c)
+func ContextWithReportRequester(ctx context.Context, c *Caller) context.Context {
+	return context.WithValue(ctx, reportRequesterContextKey{}, c)
 }
 
-// DiagnosticsViewerFromContext returns the caller that was passed to ContextWithDiagnosticsViewer, or nil.
-func DiagnosticsViewerFromContext(ctx context.Context) *Caller {
-	c, _ := ctx.Value(diagnosticsViewerContextKey{}).(*Caller)
+// ReportRequesterFromContext returns the caller that was passed to ContextWithReportRequester, or nil.
+func ReportRequesterFromContext(ctx context.Context) *Caller {
+	c, _ := ctx.Value(reportRequesterContextKey{}).(*Caller)
 	return c
 }

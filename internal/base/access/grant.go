@@ -70,7 +70,7 @@ type rights struct {
 // A grantIndex is a set of grants, arranged for lookups. It is immutable.
 type grantIndex struct {
 	tokens    []string
-	byToken   tokenTable
+	byToken   rightsByToken
 	bySubject map[string]*rights
 	// checksum is equal for equivalent sets of grants, in any order. It is never 0.
 	checksum uint64
@@ -180,26 +180,26 @@ type tokenDigest [sha256.Size]byte
 
 func hashToken(token string) tokenDigest { return sha256.Sum256([]byte(secret.Bare(token))) }
 
-// A tokenTable is a hash table from token digests to rights. A Go map would hash the digest again, which would take
+// A rightsByToken is a hash table from token digests to rights. A Go map would hash the digest again, which would take
 // half the time of an authorization check.
-type tokenTable [MaxTokens / 4][]tokenEntry
+type rightsByToken [MaxTokens / 4][]tokenEntry
 
 type tokenEntry struct {
 	token  tokenDigest
 	rights *rights
 }
 
-func (t *tokenTable) bucket(token *tokenDigest) *[]tokenEntry {
+func (t *rightsByToken) bucket(token *tokenDigest) *[]tokenEntry {
 	return &t[int(binary.LittleEndian.Uint16(token[:]))%len(t)]
 }
 
-func (t *tokenTable) add(token *tokenDigest, r *rights) {
+func (t *rightsByToken) add(token *tokenDigest, r *rights) {
 	bucket := t.bucket(token)
 	*bucket = append(*bucket, tokenEntry{*token, r})
 }
 
 // find returns the token's rights, or nil if the token is unknown.
-func (t *tokenTable) find(token *tokenDigest) *rights {
+func (t *rightsByToken) find(token *tokenDigest) *rights {
 	bucket := *t.bucket(token)
 	for i := range bucket {
 		if bucket[i].token == *token {

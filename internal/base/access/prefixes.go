@@ -82,10 +82,10 @@ func (p *prefixTree) covers(name string) bool {
 	return p.isLeaf() && strings.HasPrefix(name, p.shared)
 }
 
-// longestEquivalentPrefix extends prefix as far as possible without excluding any name that the set matches. For example, the
+// narrowPrefixToCoveredNames extends prefix as far as possible without excluding any name that the set matches. For example, the
 // set {"user/a", "user/b"} narrows "us" to "user/". If the set matches no name with that prefix, it returns prefix
 // and false.
-func (p *prefixTree) longestEquivalentPrefix(prefix string) (longer string, ok bool) {
+func (p *prefixTree) narrowPrefixToCoveredNames(prefix string) (longer string, ok bool) {
 	p = p.subtreeThatMayMatch(prefix)
 	if p != nil && strings.HasPrefix(p.shared, prefix) {
 		return p.shared, true
@@ -95,7 +95,7 @@ func (p *prefixTree) longestEquivalentPrefix(prefix string) (longer string, ok b
 
 // overlapsPrefix reports whether the set covers any name that starts with prefix.
 func (p *prefixTree) overlapsPrefix(prefix string) bool {
-	_, ok := p.longestEquivalentPrefix(prefix)
+	_, ok := p.narrowPrefixToCoveredNames(prefix)
 	return ok
 }
 

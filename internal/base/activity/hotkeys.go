@@ -65,17 +65,17 @@ type hotKeyShard struct {
 // A hotKeyEntry holds the call counts of one key or key group. The name is stored inline to avoid an allocation.
 type hotKeyEntry struct {
 	counts           [intervals]callCounts
-	kind             nameKind
+	kind             hotKeyKind
 	groupEnd, keyEnd int
 	truncated        bool
 	text             [report.MaxNameBytes]byte
 }
 
-// A nameKind says whether an entry counts the calls on an ordinary key, on a key in a group, or on a whole group.
-type nameKind uint8
+// A hotKeyKind says whether an entry counts the calls on an ordinary key, on a key in a group, or on a whole group.
+type hotKeyKind uint8
 
 const (
-	plainKey nameKind = iota
+	plainKey hotKeyKind = iota
 	groupKey
 	wholeGroup
 )
@@ -95,9 +95,9 @@ func NewHotKeys() *HotKeys {
 	return h
 }
 
-// refreshSlidingWindowPosition reads the clock, and returns the number of the current interval of the sliding window. It caches
+// cacheCurrentInterval reads the clock, and returns the number of the current interval of the sliding window. It caches
 // the number until that interval ends.
-func (h *HotKeys) refreshSlidingWindowPosition() (intervalNumber int64) {
+func (h *HotKeys) cacheCurrentInterval() (intervalNumber int64) {
 	uptime := run.Since(h.started)
 	interval := int64(uptime / intervalLength)
 	h.interval.Store(interval)
@@ -147,10 +147,10 @@ func (h *HotKeys) addKeyGroupCallCounts(groupName string, calls callCounts) {
 
 // addCallCounts adds calls to the counts of a key or key group. It is on the hot path, so it takes the fields of a
 // report.Name separately, to avoid building and copying one.
-func (h *HotKeys) addCallCounts(hash uint64, calls callCounts, kind nameKind, groupName, key string) {
+func (h *HotKeys) addCallCounts(hash uint64, calls callCounts, kind hotKeyKind, groupName, key string) {
 	interval := h.interval.Load()
 	if interval == unknownInterval {
-		interval = h.refreshSlidingWindowPosition()
+		interval = h.cacheCurrentInterval()
 	}
 	s := &h.shards[hash%shards]
 	s.Lock()
@@ -201,7 +201,7 @@ func (s *hotKeyShard) expireOldCountsLocked(now int64) {
 	s.interval = now
 }
 
-func (e *hotKeyEntry) reset(kind nameKind, groupName, key string) {
+func (e *hotKeyEntry) reset(kind hotKeyKind, groupName, key string) {
 	e.counts = [intervals]callCounts{}
 	e.kind = kind
 	e.groupEnd = 0

@@ -19,11 +19,11 @@ const (
 // Bound returns the size to use for a buffer: fullSizeBytes, scaled down if the process has less than 1 GiB of
 // memory.
 func Bound(fullSizeBytes int64) (scaledBytes int64) {
-	return scaleToMemory(fullSizeBytes, memoryLimit())
+	return scaleBufferToMemoryLimit(fullSizeBytes, memoryLimit())
 }
 
-func scaleToMemory(full, memory int64) (bufferBytes int64) {
-	return max(full*min(memory, fullSizeMemory)/fullSizeMemory, full/maxShrinkFactor)
+func scaleBufferToMemoryLimit(fullSizeBytes, limitBytes int64) (bufferBytes int64) {
+	return max(fullSizeBytes*min(limitBytes, fullSizeMemory)/fullSizeMemory, fullSizeBytes/maxShrinkFactor)
 }
 
 // memoryLimit returns the minimum of the machine's memory, the container's limit and GOMEMLIMIT. It is computed

@@ -15,6 +15,6 @@ func TestBoundFollowsMemory(t *testing.T) {
 		1 << 30:       128 << 20,
 		math.MaxInt64: 128 << 20,
 	} {
-		require.Equal(t, want, scaleToMemory(128<<20, memory), "in %d bytes", memory)
+		require.Equal(t, want, scaleBufferToMemoryLimit(128<<20, memory), "in %d bytes", memory)
 	}
 }

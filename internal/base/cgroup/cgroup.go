@@ -16,11 +16,11 @@ type ReadFileFunc func(name string) string
 type MemoryLimit struct {
 	Bytes  int64
 	dir    string
-	layout *fileLayout
+	layout *cgroupFSLayout
 }
 
-// A fileLayout holds the paths and names that differ between cgroup v1 and v2.
-type fileLayout struct {
+// A cgroupFSLayout holds the paths and names that differ between cgroup v1 and v2.
+type cgroupFSLayout struct {
 	root       string
 	limitFiles []string
 	// inheritedLimitStats names the memory.stat entry, if any, that holds the lowest limit of the cgroup and its
@@ -33,13 +33,13 @@ type fileLayout struct {
 }
 
 var (
-	version1 = fileLayout{
+	version1 = cgroupFSLayout{
 		root:                "/sys/fs/cgroup/memory",
 		limitFiles:          []string{"memory.limit_in_bytes"},
 		inheritedLimitStats: []string{"hierarchical_memory_limit"},
 		unreclaimableStats:  []string{"total_rss", "total_shmem"}, // Socket memory has a separate limit in v1.
 	}
-	version2 = fileLayout{
+	version2 = cgroupFSLayout{
 		root: "/sys/fs/cgroup",
 		// memory.high counts as a limit, because the kernel severely throttles a process that exceeds it.
 		limitFiles:         []string{"memory.max", "memory.high"},
@@ -88,14 +88,14 @@ func sumMemoryStats(read ReadFileFunc, dir string, names []string) (bytes int64)
 }
 
 // readNonRootLimits returns the limits of a cgroup and its ancestors, except the root.
-func (v *fileLayout) readNonRootLimits(read ReadFileFunc, group string) (all []MemoryLimit) {
+func (v *cgroupFSLayout) readNonRootLimits(read ReadFileFunc, group string) (all []MemoryLimit) {
 	for group = path.Join("/", group); group != "/"; group = path.Dir(group) {
 		all = append(all, v.readGroupLimits(read, group)...)
 	}
 	return all
 }
 
-func (v *fileLayout) readGroupLimits(read ReadFileFunc, group string) (all []MemoryLimit) {
+func (v *cgroupFSLayout) readGroupLimits(read ReadFileFunc, group string) (all []MemoryLimit) {
 	dir := path.Join(v.root, group)
 	for _, name := range v.limitFiles {
 		if bytes := parseBytes(read(path.Join(dir, name))); bytes > 0 {

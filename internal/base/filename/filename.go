@@ -39,8 +39,8 @@ func HostSyntax() Syntax {
 // ToPortable converts a user's file name to slash-separated form, using the syntax of the running operating system.
 func ToPortable(name string) string { return HostSyntax().ToPortable(name) }
 
-// ToPortableAll returns a new slice with each file name converted to slash-separated form.
-func ToPortableAll(names []string) (portable []string) {
+// ToPortableNames returns a new slice with each file name converted to slash-separated form.
+func ToPortableNames(names []string) (portable []string) {
 	for _, name := range names {
 		portable = append(portable, ToPortable(name))
 	}

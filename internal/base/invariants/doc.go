@@ -11,6 +11,6 @@
 // A check must not draw random numbers, block or change the node's state, so that a seed produces the same history
 // with and without checks.
 //
-// A check that depends on past events or on other nodes reads them from the GhostState, which exists only in
+// A check that depends on past events or on other nodes reads them from the SimulationFacts, which exists only in
 // simulations.
 package invariants

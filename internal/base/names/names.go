@@ -56,13 +56,13 @@ func newResolver() *net.Resolver {
 // queryUntilAnswered calls query every resendInterval and returns the first answer, even if that is "no such host".
 // A timeout is returned only if no other query is still in flight. Any remaining queries are canceled on return.
 func queryUntilAnswered[T any](ctx context.Context, query func(context.Context) (T, error)) (T, error) {
-	type answer struct {
+	type dnsQueryResult struct {
 		found T
 		err   error
 	}
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
-	answers := make(chan answer, maxQueries)
+	answers := make(chan dnsQueryResult, maxQueries)
 	again := time.NewTicker(resendInterval)
 	defer again.Stop()
 	asked, waiting := 0, 0
@@ -72,7 +72,7 @@ func queryUntilAnswered[T any](ctx context.Context, query func(context.Context) 
 			waiting++
 			go func() {
 				found, err := query(ctx)
-				answers <- answer{found, err}
+				answers <- dnsQueryResult{found, err}
 			}()
 		}
 		for more := false; !more; {

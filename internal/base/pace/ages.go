@@ -29,15 +29,15 @@ const (
 	maxCooldown    = 10 * time.Minute
 )
 
-// BacklogAges tracks how long each background job has been continuously active on this node, and treats that time
+// JobActivityTracker tracks how long each background job has been continuously active on this node, and treats that time
 // as the age of the job's backlog. A job that only waits for an unreachable peer is not active, so its backlog does
 // not age. Both ends of a transfer are active together, so they compute the same age without communicating.
 //
-// The zero value has no backlogs. BacklogAges is not safe for concurrent use.
-type BacklogAges [numJobs]struct{ since, until time.Time }
+// The zero value has no backlogs. JobActivityTracker is not safe for concurrent use.
+type JobActivityTracker [numJobs]struct{ since, until time.Time }
 
 // MarkJobActive records that the job is active, and returns the age of its outstanding work.
-func (l *BacklogAges) MarkJobActive(now time.Time, job JobKind) (backlogAge time.Duration) {
+func (l *JobActivityTracker) MarkJobActive(now time.Time, job JobKind) (backlogAge time.Duration) {
 	if now.After(l[job].until) {
 		l[job].since = now
 	}
@@ -46,7 +46,7 @@ func (l *BacklogAges) MarkJobActive(now time.Time, job JobKind) (backlogAge time
 }
 
 // EnsureAgeAtLeast records that the job is active, and that its outstanding work has at least the given age.
-func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, minBacklogAge time.Duration) {
+func (l *JobActivityTracker) EnsureAgeAtLeast(now time.Time, job JobKind, minBacklogAge time.Duration) {
 	l[job].since = now.Add(-max(minBacklogAge, l.MarkJobActive(now, job)))
 }
 
@@ -55,9 +55,9 @@ func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, minBacklogAge
 // The pause is proportional to the time worked, and so can be very long on a slow disk. A job that has passed its
 // deadline may run for a fixed share of the time (overdueShare), so the pause normally ends no later than that
 // deadline. However, it is never shortened so much that the job would exceed that share.
-func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) (pauseLength time.Duration) {
+func (l *JobActivityTracker) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) (pauseLength time.Duration) {
 	pause := g.PauseAfter(worked)
-	outranked := job.isHousekeeping() && (l.HasPriorityWork(now) || l.Cooldown(now) > 0)
+	outranked := job.isLowPriority() && (l.HasPriorityWork(now) || l.CooldownAfterTransfer(now) > 0)
 	if policy := jobPolicies[job]; policy.overdueShare > 0 && !outranked {
 		untilOverdue := policy.deadline - l.MarkJobActive(now, job)
 		pause = min(pause, max(untilOverdue, RateLimit{Share: policy.overdueShare}.PauseAfter(worked)))
@@ -68,7 +68,7 @@ func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, wor
 
 // RecordPause records that the job was told to pause until the given time, so that the pause does not count as
 // inactivity.
-func (l *BacklogAges) RecordPause(until time.Time, job JobKind) {
+func (l *JobActivityTracker) RecordPause(until time.Time, job JobKind) {
 	if end := until.Add(inactivityTimeout); end.After(l[job].until) {
 		l[job].until = end
 	}
@@ -76,9 +76,9 @@ func (l *BacklogAges) RecordPause(until time.Time, job JobKind) {
 
 // HasPriorityWork reports whether a high-priority job, such as a partition move or a recovery, is in progress. A
 // pause between two steps counts as in progress.
-func (l *BacklogAges) HasPriorityWork(now time.Time) bool {
+func (l *JobActivityTracker) HasPriorityWork(now time.Time) bool {
 	for job := range numJobs {
-		if job.isHousekeeping() || (job == CatchUp && now.Sub(l[job].since) > maxCatchUpPriority) {
+		if job.isLowPriority() || (job == CatchUp && now.Sub(l[job].since) > maxCatchUpPriority) {
 			continue
 		}
 		stepTime := transferStepTime
@@ -93,12 +93,12 @@ func (l *BacklogAges) HasPriorityWork(now time.Time) bool {
 	return false
 }
 
-// Cooldown returns how strongly to throttle housekeeping jobs after a partition move or a recovery. The result is 1
+// CooldownAfterTransfer returns how strongly to throttle housekeeping jobs after a partition move or a recovery. The result is 1
 // when such a transfer has just ended, and then falls to 0. During the transfer the result is 0.
 //
 // Tombstone GC waits for these transfers, and is far overdue when a long one ends. Without a gradual start, all
 // nodes would then compare their data at full speed, and delay the application's calls.
-func (l *BacklogAges) Cooldown(now time.Time) (factor float64) {
+func (l *JobActivityTracker) CooldownAfterTransfer(now time.Time) (factor float64) {
 	for _, job := range []JobKind{Move, Heal} {
 		endedAt := l[job].until.Add(-inactivityTimeout)
 		sinceEnd := now.Sub(endedAt)

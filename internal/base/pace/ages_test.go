@@ -8,7 +8,7 @@ import (
 )
 
 func TestLedger(t *testing.T) {
-	var l BacklogAges
+	var l JobActivityTracker
 	at := func(seconds int64) time.Time { return time.Unix(seconds, 0) }
 	require.Zero(t, l.MarkJobActive(at(100), CatchUp))
 	require.Equal(t, 8*time.Second, l.MarkJobActive(at(108), CatchUp))
@@ -27,7 +27,7 @@ func TestRestEndsWhenTheDebtIsOverdue(t *testing.T) {
 	const step = 4 * time.Second
 	now, least := time.Unix(100, 0), RateLimit{Share: minShare}
 	for job, want := range map[JobKind]time.Duration{Routine: 15 * step, Move: 15 * step, CatchUp: 30 * time.Second, Verify: 5 * time.Second, Heal: step} {
-		var l BacklogAges
+		var l JobActivityTracker
 		l.MarkJobActive(now, job)
 		require.Equal(t, want, l.SchedulePause(now, job, least, step), "job %d", job)
 		require.Equal(t, want+step, l.MarkJobActive(now.Add(want+step), job), "the rest of job %d is no break", job)
@@ -35,7 +35,7 @@ func TestRestEndsWhenTheDebtIsOverdue(t *testing.T) {
 }
 
 func TestEndlessCatchUpLosesItsPriority(t *testing.T) {
-	var l BacklogAges
+	var l JobActivityTracker
 	now := time.Unix(1000, 0)
 	l.MarkJobActive(now, CatchUp)
 	require.True(t, l.HasPriorityWork(now))
@@ -58,7 +58,7 @@ func TestGCSpeedsUpGraduallyAfterATransfer(t *testing.T) {
 			{"halfway", 3 * time.Minute, 3 * time.Minute, 0, 0.5},
 			{"after a short transfer", time.Second, 2 * time.Second, 0, 1},
 		} {
-			var ages BacklogAges
+			var ages JobActivityTracker
 			ages.EnsureAgeAtLeast(ended, transfer, c.took)
 			now := ended.Add(c.sinceEnd)
 			ages.EnsureAgeAtLeast(now, Round, time.Hour)
@@ -67,7 +67,7 @@ func TestGCSpeedsUpGraduallyAfterATransfer(t *testing.T) {
 				Cores:            2,
 				IdleCores:        c.idleCores,
 				HasPriorityWork:  ages.HasPriorityWork(now),
-				Cooldown:         ages.Cooldown(now),
+				Cooldown:         ages.CooldownAfterTransfer(now),
 			}
 			pause := ages.SchedulePause(now, Round, RateLimitFor(load, Round, time.Hour), time.Second)
 			require.InDelta(t, c.want, 1/(1+pause.Seconds()), 1e-6, c.name)

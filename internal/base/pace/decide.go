@@ -25,9 +25,9 @@ const (
 	numJobs
 )
 
-// isHousekeeping reports whether the job has low priority. A job has high priority if it copies missing data to a
+// isLowPriority reports whether the job has low priority. A job has high priority if it copies missing data to a
 // replica or to the archive.
-func (job JobKind) isHousekeeping() bool { return job == Routine || job == Verify || job == Round }
+func (job JobKind) isLowPriority() bool { return job == Routine || job == Verify || job == Round }
 
 // jobPolicies keeps a busy node from starving background jobs. A job whose work has waited past its deadline may
 // run for the fraction overdueShare of the time, whatever the load.
@@ -115,7 +115,7 @@ type NodeLoad struct {
 	// running.
 	HasPriorityWork bool
 	// Cooldown makes low-priority jobs speed up gradually after a partition move or a recovery. It falls from 1
-	// (held back the most) to 0 (no effect). See BacklogAges.Cooldown.
+	// (held back the most) to 0 (no effect). See JobActivityTracker.CooldownAfterTransfer.
 	Cooldown float64
 	// CallerWriteRate is the application's write rate in bytes per second.
 	CallerWriteRate int64
@@ -126,8 +126,8 @@ type NodeLoad struct {
 // IsCPUSaturated reports whether almost no CPU is idle. It returns false if CPU usage is unknown.
 func (l NodeLoad) IsCPUSaturated() bool { return l.IdleCores < idleCoreReserve*l.Cores }
 
-// callerDelay returns the longest of the times that application calls wait for the WAL, for a disk read or for a core.
-func (l NodeLoad) callerDelay() time.Duration {
+// worstApplicationDelay returns the longest of the times that application calls wait for the WAL, for a disk read or for a core.
+func (l NodeLoad) worstApplicationDelay() time.Duration {
 	return max(l.WriteDelay, l.ReadDelay, wakeupsPerCall*l.CoreDelay)
 }
 
@@ -145,7 +145,7 @@ func RateLimitFor(l NodeLoad, job JobKind, backlogAge time.Duration) RateLimit {
 	if !l.HasActiveCallers {
 		return RateLimit{Share: 1, LogRate: l.SpareLogRate}
 	}
-	idle := l.shareFromSpareCapacity(job)
+	idle := l.spareCapacityFor(job)
 	urgency := l.guaranteedShare(job, backlogAge)
 	logRate := urgency * latencyHeadroom(l.WriteDelay, maxWriteDelay) * catchUpFactor * float64(l.CallerWriteRate)
 	if job == CatchUp {
@@ -161,15 +161,15 @@ func RateLimitFor(l NodeLoad, job JobKind, backlogAge time.Duration) RateLimit {
 	return RateLimit{Share: share, LogRate: max(l.SpareLogRate, int64(logRate))}
 }
 
-// shareFromSpareCapacity returns the fraction of time for which a job may run if it uses only spare capacity. The
+// spareCapacityFor returns the fraction of time for which a job may run if it uses only spare capacity. The
 // application and jobs of higher priority are served first.
-func (l NodeLoad) shareFromSpareCapacity(job JobKind) (fractionOfTime float64) {
+func (l NodeLoad) spareCapacityFor(job JobKind) (fractionOfTime float64) {
 	reserve := idleCoreReserve * l.Cores
-	delay := l.callerDelay()
+	delay := l.worstApplicationDelay()
 	switch {
 	case job == Heal || job == CatchUp:
 		return min(repairIdleFactor*l.IdleCores, 1) * latencyHeadroom(delay, maxWriteDelay)
-	case !job.isHousekeeping():
+	case !job.isLowPriority():
 		return min(idleFactor*(l.IdleCores-reserve), 1) * latencyHeadroom(delay, maxWriteDelay)
 	case l.HasPriorityWork:
 		return 0
@@ -188,12 +188,12 @@ func (l NodeLoad) guaranteedShare(job JobKind, backlogAge time.Duration) (fracti
 	if job == Move {
 		// Give a move up to twice its share while application calls are fast, and less as their latency rises.
 		// Slowing a move is safe, because the old owners serve the data until it ends.
-		return share * (1 + latencyHeadroom(l.callerDelay(), targetDelay))
+		return share * (1 + latencyHeadroom(l.worstApplicationDelay(), targetDelay))
 	}
-	if job.isHousekeeping() && l.HasPriorityWork && backlogAge < maxOutrankedAge {
+	if job.isLowPriority() && l.HasPriorityWork && backlogAge < maxOutrankedAge {
 		return min(share, outrankedShare)
 	}
-	if job.isHousekeeping() {
+	if job.isLowPriority() {
 		return min(share, max(1-l.Cooldown, outrankedShare))
 	}
 	return share

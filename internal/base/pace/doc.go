@@ -4,7 +4,7 @@
 // A job's backlog is its outstanding work, such as undelivered hints. RateLimitFor applies these rules:
 //   - Application calls come first. A job gets the CPU and disk capacity that they leave unused.
 //   - Jobs that create missing copies, at a replica or in the archive, come next. Housekeeping comes last.
-//   - The older a job's backlog, the more capacity the job gets regardless of the load. BacklogAges tracks the
+//   - The older a job's backlog, the more capacity the job gets regardless of the load. JobActivityTracker tracks the
 //     ages.
 //   - If a backlog grows with application writes and is overdue, its job never pauses and may write faster than the
 //     application. The backlog then shrinks, and writers slow down if CPU or disk capacity is short.

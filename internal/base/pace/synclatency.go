@@ -61,18 +61,18 @@ func (s *SyncLatency) slowdownFactor() float64 {
 	return max(float64(s.EstimateDuration(1))/float64(maxNormalSync), 1)
 }
 
-// A SyncLatencyScaledClock is a clock that runs slower while disk syncs are slow, which extends every timeout that is
+// A DiskAwareTimeoutClock is a clock that runs slower while disk syncs are slow, which extends every timeout that is
 // measured with it. It equals real time until the disk is first slow.
 //
-// The zero value is ready to use. A SyncLatencyScaledClock is not safe for concurrent use.
-type SyncLatencyScaledClock struct {
+// The zero value is ready to use. A DiskAwareTimeoutClock is not safe for concurrent use.
+type DiskAwareTimeoutClock struct {
 	lastReadAt time.Time
 	behind     time.Duration
 }
 
 // Advance moves the clock forward and returns its new reading. It adds the real time since the previous call, or
 // only a fraction of that time if syncs are slow.
-func (c *SyncLatencyScaledClock) Advance(now time.Time, syncs *SyncLatency) time.Time {
+func (c *DiskAwareTimeoutClock) Advance(now time.Time, syncs *SyncLatency) time.Time {
 	if !c.lastReadAt.IsZero() {
 		c.behind += time.Duration(float64(now.Sub(c.lastReadAt)) * (1 - 1/syncs.slowdownFactor()))
 	}

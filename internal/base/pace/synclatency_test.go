@@ -38,7 +38,7 @@ func TestSyncTimeIgnoresOneStall(t *testing.T) {
 
 func TestDiskClockRunsSlowerOnlyOnASlowDisk(t *testing.T) {
 	var s SyncLatency
-	var c SyncLatencyScaledClock
+	var c DiskAwareTimeoutClock
 	start := time.Unix(1e9, 0)
 	after := func(d time.Duration) time.Duration { return c.Advance(start.Add(d), &s).Sub(start) }
 	noteWrites(&s, maxNormalSync, maxNormalSync)

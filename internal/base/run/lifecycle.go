@@ -24,9 +24,9 @@ type Settings struct {
 
 // WallTimeAt returns the current time of s.Clock. The caller passes a fresh reading of the system clock. If s.Clock
 // is the system clock, WallTimeAt returns that argument instead of reading the clock again.
-func (s *Settings) WallTimeAt(now time.Time) time.Time {
+func (s *Settings) WallTimeAt(systemNow time.Time) time.Time {
 	if s.SystemClock {
-		return now
+		return systemNow
 	}
 	return s.Clock()
 }
@@ -98,7 +98,7 @@ func (l *Lifecycle) CallDeadlineAt(ctx context.Context, now time.Time) (time.Tim
 	if t, ok := ctx.Deadline(); ok && t.Before(d) {
 		d = t
 	}
-	return d, ContextErr(ctx)
+	return d, TranslateContextErr(ctx)
 }
 
 // Stop cancels Context and waits for the work started with Go and RunUntilStop.

@@ -37,9 +37,9 @@ func Earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// ContextErr returns nil if ctx is not done. Otherwise it returns ErrTimeout, ErrClosed or context.Canceled,
+// TranslateContextErr returns nil if ctx is not done. Otherwise it returns ErrTimeout, ErrClosed or context.Canceled,
 // depending on the cause.
-func ContextErr(ctx context.Context) error {
+func TranslateContextErr(ctx context.Context) error {
 	err := ctx.Err()
 	switch {
 	case err == nil:
@@ -64,7 +64,7 @@ func Wait[T any](ctx context.Context, deadline time.Time, c <-chan T) (value T, 
 		left := deadline.Sub(Now())
 		if left <= 0 {
 			// Avoid a timer that is already due, which crashes the race detector under synctest (go.dev/issue/78156).
-			return value, cmp.Or(ContextErr(ctx), ErrTimeout)
+			return value, cmp.Or(TranslateContextErr(ctx), ErrTimeout)
 		}
 		timer := time.NewTimer(left)
 		defer timer.Stop()
@@ -74,7 +74,7 @@ func Wait[T any](ctx context.Context, deadline time.Time, c <-chan T) (value T, 
 	case value = <-c:
 		return value, nil
 	case <-ctx.Done():
-		return value, ContextErr(ctx)
+		return value, TranslateContextErr(ctx)
 	case <-timeout:
 		return value, ErrTimeout
 	}
@@ -85,7 +85,7 @@ func Pause(ctx context.Context, d time.Duration) error {
 	if d > 0 {
 		_, _ = Wait[struct{}](ctx, Now().Add(d), nil)
 	}
-	return ContextErr(ctx)
+	return TranslateContextErr(ctx)
 }
 
 // A Signal wakes one goroutine, now or when it next waits.

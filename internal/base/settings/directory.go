@@ -16,7 +16,7 @@ import (
 // because the node would otherwise start empty.
 func ResolveDir(log *slog.Logger, fsys vfs.FS, given string) string {
 	full := vfs.Abs(fsys, given)
-	former := findMisplacedNetworkDir(filename.HostSyntax(), fsys, given, full)
+	former := findLegacyDirForUNCPath(filename.HostSyntax(), fsys, given, full)
 	if former == "" {
 		return full
 	}
@@ -26,10 +26,10 @@ func ResolveDir(log *slog.Logger, fsys vfs.FS, given string) string {
 	return former
 }
 
-// findMisplacedNetworkDir works around a Windows bug of versions up to 0.5.0, which stored the files for
+// findLegacyDirForUNCPath works around a Windows bug of versions up to 0.5.0, which stored the files for
 // //nas/share/app in \nas\share\app on the current drive. It returns that local directory if it has files and the
 // network share has none, and "" otherwise.
-func findMisplacedNetworkDir(system filename.Syntax, fsys vfs.FS, givenPath, absPath string) string {
+func findLegacyDirForUNCPath(system filename.Syntax, fsys vfs.FS, givenPath, absPath string) string {
 	wasMisread := strings.HasPrefix(system.Volume(absPath), `\\`) && !strings.HasPrefix(givenPath, `\\`)
 	if !wasMisread {
 		return ""

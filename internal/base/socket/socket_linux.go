@@ -26,7 +26,7 @@ func writeSocket(fd uintptr, b []byte) (int, error) {
 // A reader reads a TCP connection with raw system calls. It respects the connection's deadline.
 type reader struct {
 	raw syscall.RawConn
-	// do caches the method value readFrom, so that Read does not allocate.
+	// do caches the method value tryReadSocket, so that Read does not allocate.
 	do    func(fd uintptr) bool
 	b     []byte
 	n     uintptr
@@ -44,7 +44,7 @@ func NewReader(nc net.Conn) io.Reader {
 		return nc
 	}
 	d := &reader{raw: raw}
-	d.do = d.readFrom
+	d.do = d.tryReadSocket
 	return d
 }
 
@@ -62,7 +62,7 @@ func (d *reader) Read(b []byte) (int, error) {
 	return int(d.n), nil
 }
 
-func (d *reader) readFrom(fd uintptr) (done bool) {
+func (d *reader) tryReadSocket(fd uintptr) (done bool) {
 	for {
 		d.n, _, d.errno = syscall.RawSyscall(syscall.SYS_READ, fd, uintptr(unsafe.Pointer(unsafe.SliceData(d.b))), uintptr(len(d.b)))
 		if d.errno != syscall.EINTR {

@@ -64,10 +64,10 @@ func NewTally(q Query) *Tally {
 	return t
 }
 
-// IsPageFull reports whether a member should stop counting and send its totals so far, because they use too much
+// IsResultPageFull reports whether a member should stop counting and send its totals so far, because they use too much
 // memory. An exact count cannot free memory by dropping a prefix: if more keys with that prefix followed, its total
 // would be too low.
-func (t *Tally) IsPageFull() bool { return t.prefixBytes > partPrefixBytes }
+func (t *Tally) IsResultPageFull() bool { return t.prefixBytes > partPrefixBytes }
 
 func addSize(sum *report.Size, s report.Size) {
 	sum.Keys += s.Keys
@@ -198,14 +198,14 @@ func (t *Tally) keepLargestKeyGroups(limit int) {
 	t.groups = merged
 }
 
-// CorrectLargestGroupSizes replaces the sampled sizes of the largest key groups with better estimates, which the
+// RefineKeyGroupSizeEstimates replaces the sampled sizes of the largest key groups with better estimates, which the
 // given function supplies. It visits up to maxLargest groups, largest first, and discards the rest.
-func (t *Tally) CorrectLargestGroupSizes(correct func(KeyGroupSize) report.Size) {
+func (t *Tally) RefineKeyGroupSizeEstimates(refine func(KeyGroupSize) report.Size) {
 	t.keepLargestKeyGroups(maxSampledGroups)
 	slices.SortFunc(t.groups, func(a, b KeyGroupSize) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })
 	t.groups = t.groups[:min(len(t.groups), maxLargest)]
 	for i, g := range t.groups {
-		t.groups[i].Size = correct(g)
+		t.groups[i].Size = refine(g)
 	}
 }
 

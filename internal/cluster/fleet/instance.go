@@ -44,7 +44,7 @@ type UnreachableDurations map[uint64]time.Duration
 // briefAbsence is the longest period of unreachability that is attributed to an overloaded machine.
 const briefAbsence = 10 * time.Second
 
-// Advance returns how long each member has been unreachable after one more tick. isUnreachable is called with each
+// AfterTick returns how long each member has been unreachable after one more tick. isUnreachable is called with each
 // member's index in e.
 //
 // Voters that come and go suggest a network fault rather than dead machines, so they reset the durations of the
@@ -52,7 +52,7 @@ const briefAbsence = 10 * time.Second
 //   - A duration of up to briefAbsence is reset whenever another voter disappears or returns.
 //   - A longer duration is reset only when another voter returns after more than briefAbsence. Otherwise a machine
 //     that stalls now and then could keep a dead owner from being replaced.
-func (a UnreachableDurations) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) UnreachableDurations {
+func (a UnreachableDurations) AfterTick(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) UnreachableDurations {
 	next := UnreachableDurations{}
 	changed := false
 	longOneEnded := false
@@ -74,9 +74,9 @@ func (a UnreachableDurations) Advance(tick time.Duration, e *topology.Epoch, isU
 	return next
 }
 
-// UnanimousPolicy returns the policy that all live members are configured with. It returns e.Policy if they
+// UnanimousOwnerPolicy returns the policy that all live members are configured with. It returns e.Policy if they
 // disagree or one has not replied.
-func UnanimousPolicy(e *topology.Epoch, members []Member) topology.Policy {
+func UnanimousOwnerPolicy(e *topology.Epoch, members []Member) topology.Policy {
 	policy := e.Policy
 	first := true
 	for _, m := range members {

@@ -41,9 +41,9 @@ func findOwnerWithHigherPodOrdinal(e *topology.Epoch, member int, owners []int) 
 	return slices.MaxFunc(higher, func(a, b int) int { return comparePodOrdinals(e, a, b) }), true
 }
 
-// preferLowPodOrdinals replaces owners with candidates that have lower StatefulSet ordinals, and returns the resulting
+// replaceOwnersWithLowerOrdinals replaces owners with candidates that have lower StatefulSet ordinals, and returns the resulting
 // owners.
-func preferLowPodOrdinals(e *topology.Epoch, owners, candidates []int) (newOwners []int) {
+func replaceOwnersWithLowerOrdinals(e *topology.Epoch, owners, candidates []int) (newOwners []int) {
 	slices.SortFunc(candidates, func(a, b int) int { return comparePodOrdinals(e, a, b) })
 	for _, i := range candidates {
 		owner, ok := findOwnerWithHigherPodOrdinal(e, i, owners)
@@ -54,9 +54,9 @@ func preferLowPodOrdinals(e *topology.Epoch, owners, candidates []int) (newOwner
 	return owners
 }
 
-// ShouldMoveToLowerPodOrdinal reports whether some standby, if healthy, should take over from an owner with a higher
+// ShouldMoveDataToLowerOrdinal reports whether some standby, if healthy, should take over from an owner with a higher
 // StatefulSet ordinal.
-func ShouldMoveToLowerPodOrdinal(e *topology.Epoch) bool {
+func ShouldMoveDataToLowerOrdinal(e *topology.Epoch) bool {
 	if !e.Policy.Persistent || e.Policy.Owners == 0 {
 		return false
 	}
@@ -80,14 +80,14 @@ func (p *rolePlanner) ownersAreStable(centreMembers []int) bool {
 	})
 }
 
-// ShouldDelayHandover reports whether to postpone the next epoch because it would transfer ownership from stopping
+// ShouldDelayOwnershipChange reports whether to postpone the next epoch because it would transfer ownership from stopping
 // pods to pods with higher StatefulSet ordinals.
 //
 // When several pods with low ordinals stop together, usually the whole StatefulSet is stopping, and the higher pods
 // have yet to announce it. Making the higher pods owners is then risky: if the StatefulSet restarts with fewer
 // pods, they do not come back, and their data is missing. So the data is copied immediately, but ownership changes
 // only when a stopping owner is running out of time to shut down.
-func ShouldDelayHandover(e, next *topology.Epoch, members []Member) bool {
+func ShouldDelayOwnershipChange(e, next *topology.Epoch, members []Member) bool {
 	if !e.Policy.Persistent {
 		return false
 	}

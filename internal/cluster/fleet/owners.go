@@ -64,7 +64,7 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 		chosen = nil
 	}
 	if p.policy.Persistent && p.ownersAreStable(centreMembers) {
-		chosen = preferLowPodOrdinals(p.Epoch, chosen, slices.DeleteFunc(slices.Clone(centreMembers), func(i int) bool {
+		chosen = replaceOwnersWithLowerOrdinals(p.Epoch, chosen, slices.DeleteFunc(slices.Clone(centreMembers), func(i int) bool {
 			youngStandby := !p.isOwner(i) && p.members[i].Uptime < minStandbyUptime
 			return ranks[i] > rankDemoted || p.next[i].Leaving || youngStandby
 		}))
@@ -166,7 +166,7 @@ func (p *rolePlanner) rankOwner(member int) ownerRank {
 		return j != member && (p.isWaitingToStop(j) || missingOwner)
 	}
 	switch {
-	case p.isAboutToLoseDisk(member), p.isWaitingToStop(member) && p.anyMember(blocksTurn), m.Answered && m.Weight == 0:
+	case p.isStoppingWithEphemeralDisk(member), p.isWaitingToStop(member) && p.anyMember(blocksTurn), m.Answered && m.Weight == 0:
 		return rankStopping
 	case p.next[member].Goal.Weight == 0:
 		return rankDemoted

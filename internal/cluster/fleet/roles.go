@@ -37,7 +37,7 @@ type rolePlanner struct {
 // canSpare must report whether every write acknowledged by a quorum survives without the given members.
 // whyNotReplaced explains why an unavailable owner has not been replaced.
 func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) bool) (next *topology.Epoch, whyNotReplaced, err error) {
-	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: UnanimousPolicy(e, members), next: copyMemberStates(e)}
+	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: UnanimousOwnerPolicy(e, members), next: copyMemberStates(e)}
 	if !e.Roles {
 		if s.policy.Owners > 0 {
 			next, err = e.WithRoles()
@@ -135,7 +135,7 @@ func memberIndexesByDataCentre(e *topology.Epoch) (all [][]int) {
 // removeDeadStandbys removes standbys that have closed permanently or have been unreachable for ReplaceAfter.
 func (p *rolePlanner) removeDeadStandbys() {
 	for i, m := range p.members {
-		closedPermanently := m.Silent && p.isAboutToLoseDisk(i)
+		closedPermanently := m.Silent && p.isStoppingWithEphemeralDisk(i)
 		if !p.HoldsData(i) && (closedPermanently || p.isUnreachableByMajority(i, p.policy.ReplaceAfter)) {
 			p.next[i].Leaving = true
 			p.next[i].Lost = true
@@ -155,9 +155,9 @@ func (p *rolePlanner) promoteAllStandbys() {
 
 func (p *rolePlanner) isOwner(member int) bool { return p.Members[member].Weight > 0 }
 
-// isAboutToLoseDisk reports whether the member has announced its shutdown and will lose its directory when it
+// isStoppingWithEphemeralDisk reports whether the member has announced its shutdown and will lose its directory when it
 // exits.
-func (p *rolePlanner) isAboutToLoseDisk(member int) bool {
+func (p *rolePlanner) isStoppingWithEphemeralDisk(member int) bool {
 	return p.next[member].Stop != 0 && !p.policy.Persistent
 }
 
@@ -206,7 +206,7 @@ func (p *rolePlanner) checkReplaceable(member int) error {
 	switch {
 	case !p.canSpare(unavailable):
 		return fmt.Errorf("%s is not replaced while other owners of its keys are away or lack data; start them", owner.ID)
-	case (p.isAboutToLoseDisk(member) || p.anyMember(p.isWaitingToStop) || p.anyMember(holdsBack)) && p.isUnreachableByMajority(member, urgentReplaceAfter):
+	case (p.isStoppingWithEphemeralDisk(member) || p.anyMember(p.isWaitingToStop) || p.anyMember(holdsBack)) && p.isUnreachableByMajority(member, urgentReplaceAfter):
 		return nil
 	case !p.anyMember(answersInZone):
 		return wording.Errorf("%s is not replaced while nobody in its %s answers; "+

@@ -51,18 +51,18 @@ func askFor(members []Member, p topology.Policy) {
 
 func TestAbsencesOfVotersBeginAgain(t *testing.T) {
 	e := founded(t, 1, false).Epoch
-	a := UnreachableDurations{1: 10}.Advance(1, e, func(i int) bool { return i == 0 || i == 3 })
+	a := UnreachableDurations{1: 10}.AfterTick(1, e, func(i int) bool { return i == 0 || i == 3 })
 	require.Equal(t, UnreachableDurations{1: 11, 4: 1}, a, "a standby has gone")
-	require.Equal(t, UnreachableDurations{1: 1, 2: 1, 4: 2}, a.Advance(1, e, func(i int) bool { return i != 2 }), "a voter has gone")
+	require.Equal(t, UnreachableDurations{1: 1, 2: 1, 4: 2}, a.AfterTick(1, e, func(i int) bool { return i != 2 }), "a voter has gone")
 }
 
 func TestALongAbsenceOutlastsBriefOnes(t *testing.T) {
 	e := founded(t, 0, false).Epoch
 	first := func(i int) bool { return i == 0 }
-	a := UnreachableDurations{1: time.Minute}.Advance(1, e, func(i int) bool { return i < 2 })
+	a := UnreachableDurations{1: time.Minute}.AfterTick(1, e, func(i int) bool { return i < 2 })
 	require.Equal(t, UnreachableDurations{1: time.Minute + 1, 2: 1}, a, "another voter has gone")
-	require.Equal(t, UnreachableDurations{1: time.Minute + 2}, a.Advance(1, e, first), "and is back at once")
-	require.Equal(t, UnreachableDurations{1: 1}, UnreachableDurations{1: time.Minute, 2: time.Minute}.Advance(1, e, first), "a network heals")
+	require.Equal(t, UnreachableDurations{1: time.Minute + 2}, a.AfterTick(1, e, first), "and is back at once")
+	require.Equal(t, UnreachableDurations{1: 1}, UnreachableDurations{1: time.Minute, 2: time.Minute}.AfterTick(1, e, first), "a network heals")
 }
 
 // The owners are c, d and e, in zones of their own, and a and b stand by.
@@ -92,7 +92,7 @@ func TestLowOrdinalsTakePlacesBack(t *testing.T) {
 		require.NoError(t, err)
 		e, err = e.Admit(all[:2]...)
 		require.NoError(t, err)
-		require.True(t, ShouldMoveToLowerPodOrdinal(e), c.name)
+		require.True(t, ShouldMoveDataToLowerOrdinal(e), c.name)
 		c.change(members)
 		next, _, err := PlanRoles(e, members, func([]string) bool { return true })
 		require.NoError(t, err)

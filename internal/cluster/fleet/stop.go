@@ -84,9 +84,9 @@ func HasTooFewOwners(e *topology.Epoch, centre string) bool {
 	return e.Policy.Owners > 0 && owners < max(e.Policy.Owners, e.Ring.N())
 }
 
-// AreMostEphemeralOwnersStopping reports whether a majority of the owners in e have announced their shutdown. It is
+// WillMostOwnersLoseDisks reports whether a majority of the owners in e have announced their shutdown. It is
 // always false in a cluster whose nodes keep their disks when they stop.
-func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
+func WillMostOwnersLoseDisks(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
@@ -101,7 +101,7 @@ func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 func ShouldAbandonPartitionMove(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })
-	return e.Move != nil && AreMostEphemeralOwnersStopping(e) && stopping == all && stoppingAfter > allAfter/2
+	return e.Move != nil && WillMostOwnersLoseDisks(e) && stopping == all && stoppingAfter > allAfter/2
 }
 
 // countStopping returns how many of the included members are stopping, and how many are included in total.

@@ -38,7 +38,7 @@ func TestSimOtherKeysOvertakeNoWrite(t *testing.T) {
 						}
 						time.Sleep(d)
 						for n := range 40 {
-							require.NoError(t, probe.StoreLocally(db(c, i), fmt.Sprint("other", n), nil, probe.Store(db(c, i)).Clock.Now()))
+							require.NoError(t, probe.StoreLocally(db(c, i), fmt.Sprint("other", n), nil, probe.Store(db(c, i)).Clock.TimestampForMessage()))
 						}
 						require.NoError(t, probe.Flush(db(c, i)))
 					})

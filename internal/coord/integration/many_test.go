@@ -411,7 +411,7 @@ func TestBatchMeetsEpoch(t *testing.T) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		sim.PutTestValue(c, 0, "k", 1)
-		lag := probe.PrepareEpochRollback(c.Node(0).DB())
+		lag := probe.SaveEpochForRollback(c.Node(0).DB())
 		sim.RestartWithEmptyDisk(c, 2)
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)

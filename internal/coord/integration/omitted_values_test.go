@@ -54,7 +54,7 @@ func TestSimScanFindsValuesThatOnlyOneOwnerHas(t *testing.T) {
 				_, err := db.Put(ctx, overwritten, []byte("old"), kvstore.All)
 				require.NoError(t, err)
 				for _, key := range []string{overwritten, fmt.Sprint("new ", round, node)} {
-					require.NoError(t, probe.StoreLocally(c.Node(node).DB(), key, []byte(key), probe.Store(db).Clock.Now()+1000))
+					require.NoError(t, probe.StoreLocally(c.Node(node).DB(), key, []byte(key), probe.Store(db).Clock.TimestampForMessage()+1000))
 					count++
 				}
 			}
@@ -85,7 +85,7 @@ func TestSimGetManyTakesValuesFromOwnCopy(t *testing.T) {
 		keys := append(list(t, db), "absent", "deleted", "expired", "0", "1", "2")
 		for round, kv := range []kvstore.KV{db, c.Client(nil)} {
 			for node := range 3 {
-				stamp := probe.Store(c.Node(node).DB()).Clock.Now() + 1000
+				stamp := probe.Store(c.Node(node).DB()).Clock.TimestampForMessage() + 1000
 				require.NoError(t, probe.StoreLocally(c.Node(node).DB(), fmt.Sprint(node), fmt.Append(nil, round), stamp))
 			}
 			items, err := kv.GetMany(ctx, keys, kvstore.All)

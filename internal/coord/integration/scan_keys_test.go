@@ -121,7 +121,7 @@ func TestSimKeysOnlyRepairsWithWholeValues(t *testing.T) {
 		_, err := db.Put(ctx, keys[0], []byte("old"), kvstore.All)
 		require.NoError(t, err)
 		for _, key := range keys {
-			require.NoError(t, probe.StoreLocally(c.Node(1).DB(), key, bulkyValue, probe.Store(db).Clock.Now()+1000))
+			require.NoError(t, probe.StoreLocally(c.Node(1).DB(), key, bulkyValue, probe.Store(db).Clock.TimestampForMessage()+1000))
 		}
 		require.ElementsMatch(t, keys, list(t, db, kvstore.All, kvstore.KeysOnly))
 		for _, key := range keys {

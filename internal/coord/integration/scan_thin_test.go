@@ -68,7 +68,7 @@ func TestSimScanOnThinLink(t *testing.T) {
 		sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 			db := c.Node(0).DB()
 			for i := range values {
-				stamp := probe.Store(db).Clock.Now()
+				stamp := probe.Store(db).Clock.TimestampForMessage()
 				for node := 1; node <= 2; node++ {
 					require.NoError(t, probe.StoreLocally(c.Node(node).DB(), fmt.Sprint(i), make([]byte, valueBytes), stamp))
 				}

@@ -218,7 +218,7 @@ func TestSimCarriedBallotIsNotOvertaken(t *testing.T) {
 			}
 			deleted := plainRecord(c, 0, time.Millisecond, "")
 			copyTo(t, c, 0, key, deleted)
-			require.Equal(t, want, paxos.DecodeWriteVisibility(s.Ballots.VoteOrReject(ring.Token(key), strong.Dot, deleted.Dot, time.Now)), key)
+			require.Equal(t, want, paxos.DecodeWriteVisibility(s.Ballots.AckOrRejectWrite(ring.Token(key), strong.Dot, deleted.Dot, time.Now)), key)
 		}
 	})
 }

@@ -160,7 +160,7 @@ func causalDeleteWhereSealIsGone(t *testing.T, c *kvtest.Cluster) error {
 	old := put(t, db(c, 0), "key", "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
 	c.Partition([]int{2})
 	found := paxos.PrepareResult{
-		Ballot: paxos.BallotAbove(probe.Store(db(c, 0)).Clock.StampAheadOfWallClock(100*time.Millisecond), 0),
+		Ballot: paxos.BallotAbove(probe.Store(db(c, 0)).Clock.TimestampAtWallTimePlus(100*time.Millisecond), 0),
 		Set:    vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: old.Clock().Max(), Value: []byte("old")}),
 	}
 	seal := found.BuildNoOpRecord()

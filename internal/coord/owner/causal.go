@@ -70,7 +70,7 @@ func (o *Owner) rejectIfRacedWithPaxos(w *store.WriteBatch) {
 			switch {
 			case readErr != nil:
 				answer.Status = replica.Uncertain
-			case c.Contested, paxos.HasCausalWriteMissedBallot(written, held):
+			case c.Contested, paxos.IsCausalWriteUnawareOfBallot(written, held):
 				*answer = replica.ManyAnswer{Status: replica.Superseded}
 			case c.Missed:
 				*answer = store.RejectionForForgottenPromises(sent.Dot)

@@ -64,7 +64,7 @@ func (o *Owner) confirmRecordHasExpired(expired *replica.KeyRecord, epoch uint64
 		switch {
 		case paxos.FingerprintOfRecord(&c.Record) != expired.Dot:
 			status = replica.Behind
-		case o.store.Ballots.MayOpenBallotExtendTTL(sweepCount, token, expired.Key, &c.Record, c.Horizon.Stamp):
+		case o.store.Ballots.CanPendingBallotExtendTTL(sweepCount, token, expired.Key, &c.Record, c.Horizon.Stamp):
 			status = replica.Superseded
 		}
 	}
@@ -81,13 +81,13 @@ func (o *Owner) confirmRecordHasExpired(expired *replica.KeyRecord, epoch uint64
 	return status
 }
 
-// raiseExpiryWatermarkIfExpired makes r's expiry permanent if all its values have expired, and reports whether it
+// tryMakeExpiryPermanent makes r's expiry permanent if all its values have expired, and reports whether it
 // succeeded. It does so by raising the expiry watermark. Values that expire at or before the watermark count as
 // expired whatever a node's clock says.
 //
 // It is called before this owner replies to a Paxos proposer. The reply carries the watermark, so the proposer
 // cannot extend r's TTL. Reads can therefore report the expiry without waiting for the proposer to finish.
-func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) (isExpiryPermanent bool) {
+func (o *Owner) tryMakeExpiryPermanent(r *replica.Record) (isExpiryPermanent bool) {
 	deadline := siblings.ExpiryMillisOfRecord(r)
 	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedNowForExpiry().UnixMilli() {
 		return false

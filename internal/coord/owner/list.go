@@ -38,7 +38,7 @@ func (o *Owner) scanPageForWatchInto(arena *Arena, q *replica.ScanRequest, deadl
 	mayBeContested := func(r replica.KeyRecord) bool {
 		c.Record = r.Record
 		c.ReadUncertainty = o.store.Ballots.AssessReadUncertainty(sweepCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
-		c.MayHaveExpired = o.store.Watermark.MayBeRevivedByRestart(&c.Record)
+		c.MayHaveExpired = o.store.Watermark.MayHaveForgottenExpiryOf(&c.Record)
 		// If this owner discarded Paxos promises during the scan, it may have forgotten a write in progress on this
 		// key. The record then counts as contested too.
 		return c.MayBeChangedByPaxos() || c.PromiseDropped

@@ -117,15 +117,15 @@ func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.
 	p.Open = c.NeedsConfirmationForRead(q)
 	large := len(c.Value) > digestThresholdBytes || (worst.Digests && len(c.Value) > 0)
 	if q.Digest && large {
-		p.Record = digestInSupportedFormat(r, c.Record)
+		p.Record = digestForRequester(r, c.Record)
 		o.Counts.Digests.Add(1)
 	}
 	return p
 }
 
-// digestInSupportedFormat returns a digest of rec. It hashes only the version metadata, which is cheaper, unless the
+// digestForRequester returns a digest of rec. It hashes only the version metadata, which is cheaper, unless the
 // sender of r does not support such digests.
-func digestInSupportedFormat(r cluster.Request, rec replica.Record) replica.Record {
+func digestForRequester(r cluster.Request, rec replica.Record) replica.Record {
 	if r.TakesSkeletons {
 		return rec.AsSkeletonDigest()
 	}

@@ -12,12 +12,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// reconcileWriteOlderThanGC handles a write whose timestamp is so old that tombstone GC may already have passed it. The value
+// reconcileOldWriteWithOwners handles a write whose timestamp is so old that tombstone GC may already have passed it. The value
 // may since have been deleted and its tombstone purged, so storing it unchecked could resurrect it.
 //
-// reconcileWriteOlderThanGC therefore consults the other owners' current records. It succeeds if the local record then
+// reconcileOldWriteWithOwners therefore consults the other owners' current records. It succeeds if the local record then
 // reflects every write in the incoming record.
-func (o *Owner) reconcileWriteOlderThanGC(w *store.WriteBatch, deadline time.Time) error {
+func (o *Owner) reconcileOldWriteWithOwners(w *store.WriteBatch, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
 	v := o.cluster.View()
 	late := w.Records[0]
@@ -70,7 +70,7 @@ func (o *Owner) readFromOtherOwners(
 		until := run.Forever // No timeout is needed, because the transport fails each request at the deadline.
 		if asked < len(others) {
 			to := others[asked].Node
-			q := replica.Request{To: to.UID, Epoch: v.Number, Stamp: o.store.Clock.Now(), Key: key}
+			q := replica.Request{To: to.UID, Epoch: v.Number, Stamp: o.store.Clock.TimestampForMessage(), Key: key}
 			deliver := func(a cluster.Answer) { answers <- a }
 			if err := o.cluster.Send(to, replica.OpRead, q.AppendRead(nil), nil, deadline, deliver); err != nil {
 				answers <- cluster.Answer{Err: err}

@@ -158,7 +158,7 @@ func (o *Owner) isPurgeable(place *store.Place, rec *lsm.Record, now uint64) boo
 }
 
 // appendRecord appends a copy of an engine record to m.Records, and returns the copy.
-func (m *Arena) appendRecord(rec *lsm.Record, detail ValueTruncation, omitValue bool) *replica.KeyRecord {
+func (m *Arena) appendRecord(rec *lsm.Record, detail ValueTruncationMode, omitValue bool) *replica.KeyRecord {
 	m.Records = append(m.Records, replica.KeyRecord{})
 	kept := &m.Records[len(m.Records)-1]
 	store.FillReplicaRecord(&kept.Record, rec)

@@ -17,7 +17,7 @@ const OpScanKeys replica.Op = 37
 
 // PageOptions control the size and contents of a scan page. The zero value requests a full page of complete values.
 type PageOptions struct {
-	Detail ValueTruncation
+	Detail ValueTruncationMode
 	// Step is the backoff level after earlier pages have timed out. Each level halves the page size.
 	Step pace.BackoffLevel
 	// Short requests a page of only about 100 live values (shortPageValues). Nodes up to version 0.6.0 refuse such
@@ -58,12 +58,12 @@ func (f PageOptions) AppendEncoded(dst []byte) []byte {
 	return append(dst, detail, byte(f.Step))
 }
 
-// A ValueTruncation specifies how much of each value a scan needs. Its numeric values are sent in OpScanKeys requests.
-type ValueTruncation uint8
+// A ValueTruncationMode specifies how much of each value a scan needs. Its numeric values are sent in OpScanKeys requests.
+type ValueTruncationMode uint8
 
 const (
 	// Values requests complete values.
-	Values ValueTruncation = iota
+	Values ValueTruncationMode = iota
 	// States is like Keys, but also requests the complete values of counters, sets and maps.
 	States
 	// Keys requests only the keys, with their versions and expiry times.
@@ -76,7 +76,7 @@ const (
 //
 // TruncateValues is deterministic and idempotent, so owners with the same record return the same result. The result must
 // never be stored, because it has the same dot as the complete record. It may share memory with r.
-func (d ValueTruncation) TruncateValues(r replica.Record) replica.Record {
+func (d ValueTruncationMode) TruncateValues(r replica.Record) replica.Record {
 	if d == Values {
 		return r
 	}
@@ -114,11 +114,11 @@ func truncatedValue(s vclock.Sibling, keepCRDTs bool) []byte {
 func decodeScanRequest(op replica.Op, b []byte) (replica.ScanRequest, PageOptions, error) {
 	var opts PageOptions
 	if op == OpScanKeys {
-		if len(b) < 2 || ValueTruncation(b[0]&^detailFlags) > Keys {
+		if len(b) < 2 || ValueTruncationMode(b[0]&^detailFlags) > Keys {
 			return replica.ScanRequest{}, opts, replica.ErrMalformed
 		}
 		opts = PageOptions{
-			Detail:     ValueTruncation(b[0] &^ detailFlags),
+			Detail:     ValueTruncationMode(b[0] &^ detailFlags),
 			Step:       pace.BackoffLevel(b[1]),
 			Short:      b[0]&shortFlag != 0,
 			OmitValues: b[0]&omitValuesFlag != 0,

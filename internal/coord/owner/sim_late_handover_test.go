@@ -26,7 +26,7 @@ func TestSimLateHandOver(t *testing.T) {
 		s := probe.Store(db)
 		_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Ring.NewSet(), vclock.NewStamp(time.Now().Add(time.Hour)))
 		require.NoError(c.T, err)
-		require.Zero(c.T, s.Clock.Now(), "its messages have no stamp of its own")
+		require.Zero(c.T, s.Clock.TimestampForMessage(), "its messages have no stamp of its own")
 		_, err = db.Put(ctx, "other", []byte("handed over"))
 		require.NoError(c.T, err)
 

@@ -35,7 +35,7 @@ func TestSimListingSkipsOldDeletes(t *testing.T) {
 		}
 		require.NoError(c.T, dbs[0].Apply(ctx, &b, kvstore.All))
 		time.Sleep(10 * time.Millisecond)
-		horizon := probe.Store(dbs[0]).Clock.Now()
+		horizon := probe.Store(dbs[0]).Clock.TimestampForMessage()
 		record := func(db *kvstore.DB) {
 			s := probe.Store(db)
 			_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, horizon)

@@ -46,7 +46,7 @@ func TestSimSweepSparesTheDisk(t *testing.T) {
 		sim.PutIncompressible(c, keys, 1000, kvstore.All)
 		require.NoError(t, probe.Flush(db))
 		promiseAll := func(then func(*paxos.Prepare)) {
-			ballot := paxos.BallotAbove(st.Clock.Now(), 0)
+			ballot := paxos.BallotAbove(st.Clock.TimestampForMessage(), 0)
 			for i := range keys {
 				key := fmt.Sprint("k", i)
 				p := &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: ballot, Decided: func(replica.Status, uint64) {}}

@@ -24,7 +24,7 @@ func TestSimReleaseBeforePrepare(t *testing.T) {
 		require.NoError(t, err)
 
 		st := probe.Store(db)
-		late := paxos.Prepare{Key: "k", Token: ring.Token("k"), Ballot: paxos.BallotAbove(st.Clock.Now(), 0), ID: 7, Lease: paxos.MaxLease}
+		late := paxos.Prepare{Key: "k", Token: ring.Token("k"), Ballot: paxos.BallotAbove(st.Clock.TimestampForMessage(), 0), ID: 7, Lease: paxos.MaxLease}
 		probe.Owner(db).WithdrawPaxosPrepare(&late)
 		answered := make(chan replica.Status, 1)
 		probe.Owner(db).ServeLocalPrepare(st.Place().Number, late, time.Now().Add(time.Second), func(s replica.Status, _ store.LocalRecord, _ uint64) { answered <- s })

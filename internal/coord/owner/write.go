@@ -79,7 +79,7 @@ func (o *Owner) writeSlowPath(w *store.WriteBatch, verdict store.WriteResult, de
 		}
 	}
 	if verdict == store.Reread {
-		err := o.reconcileWriteOlderThanGC(w, deadline)
+		err := o.reconcileOldWriteWithOwners(w, deadline)
 		if err == nil && w.Source == replica.Fresh && w.Records[0].Dot.Strong() {
 			err = o.checkMayAckLateProposal(w.Records[0])
 		}
@@ -87,16 +87,16 @@ func (o *Owner) writeSlowPath(w *store.WriteBatch, verdict store.WriteResult, de
 	}
 }
 
-// A remoteWrite is a write request received from another node. It holds the state needed to reply once the write is
+// An incomingWrite is a write request received from another node. It holds the state needed to reply once the write is
 // in the WAL.
-type remoteWrite struct {
+type incomingWrite struct {
 	store.WriteBatch
 	owner   *Owner
 	request cluster.Request
 	head    []byte // buffer for the reply
 }
 
-var remoteWritePool sync.Pool
+var incomingWritePool sync.Pool
 
 func (o *Owner) serveWrite(r cluster.Request) {
 	q, err := replica.DecodeWrite(r.Body)
@@ -120,9 +120,9 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		return
 	}
 	o.Counts.Writes.Add(1)
-	w, _ := remoteWritePool.Get().(*remoteWrite)
+	w, _ := incomingWritePool.Get().(*incomingWrite)
 	if w == nil {
-		w = &remoteWrite{}
+		w = &incomingWrite{}
 		w.Origin = store.Remote
 		w.Done = w.sendReply
 	}
@@ -145,7 +145,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	o.Write(&w.WriteBatch, r.Deadline)
 }
 
-func (w *remoteWrite) sendReply(error) {
+func (w *incomingWrite) sendReply(error) {
 	switch o, a := w.owner, &w.Answers[0]; {
 	case a.Status == replica.OK && w.request.Op == replica.OpCausal:
 		o.replyToCausalWrite(w.request, w.Records[0])
@@ -164,7 +164,7 @@ func (w *remoteWrite) sendReply(error) {
 	w.owner = nil
 	w.request = cluster.Request{}
 	w.Records[0] = replica.KeyRecord{}
-	remoteWritePool.Put(w)
+	incomingWritePool.Put(w)
 }
 
 func (o *Owner) serveWriteMany(r cluster.Request) {

@@ -46,8 +46,8 @@ func FromContext(ctx context.Context) *Session {
 	return s
 }
 
-// IsSatisfiedBy reports whether v includes every write of key that the session has seen.
-func (s *Session) IsSatisfiedBy(key string, v vclock.Version) bool {
+// IsVersionFreshEnough reports whether v includes every write of key that the session has seen.
+func (s *Session) IsVersionFreshEnough(key string, v vclock.Version) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.mu.seen[key]

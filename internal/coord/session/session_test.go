@@ -17,9 +17,9 @@ func TestASessionDoesNotGoBack(t *testing.T) {
 	s := FromContext(NewContext(t.Context()))
 	s.MarkVersionSeen("k", upTo(5))
 	s.MarkVersionSeen("k", upTo(3))
-	require.False(t, s.IsSatisfiedBy("k", upTo(4)))
-	require.True(t, s.IsSatisfiedBy("k", upTo(5)))
-	require.True(t, s.IsSatisfiedBy("other", upTo(1)))
+	require.False(t, s.IsVersionFreshEnough("k", upTo(4)))
+	require.True(t, s.IsVersionFreshEnough("k", upTo(5)))
+	require.True(t, s.IsVersionFreshEnough("other", upTo(1)))
 }
 
 func TestAFullSessionKeepsItsKeys(t *testing.T) {
@@ -36,7 +36,7 @@ func TestAnExcerptGoesThereAndBack(t *testing.T) {
 	FromContext(client).MarkVersionSeen("k", upTo(5))
 
 	node := CopyKeyHistories(client, []string{"k"}).NewSessionContext(t.Context())
-	require.False(t, FromContext(node).IsSatisfiedBy("k", upTo(4)))
+	require.False(t, FromContext(node).IsVersionFreshEnough("k", upTo(4)))
 	require.False(t, FromContext(node).CanTrack("other"))
 
 	FromContext(node).MarkVersionSeen("k", upTo(7))

@@ -37,7 +37,7 @@ func emptiedCollectionKind(s vclock.Sibling) crdt.Kind {
 // appendEmptiedCollections adds a key's emptied sets or maps to its live values, so that they can be merged. An
 // emptied collection is stored as a tombstone that records the removed elements. Merging it keeps a concurrent
 // write from bringing those elements back. Each added value gets the latest expiry time of the live values.
-func appendEmptiedCollections(alive []vclock.Sibling, set vclock.Set, merged paxosMergedCRDT) []vclock.Sibling {
+func appendEmptiedCollections(alive []vclock.Sibling, set vclock.Set, merged crdtMergeResult) []vclock.Sibling {
 	if !slices.ContainsFunc(set.Siblings, IsTombstoneOfEmptiedCollection) {
 		return alive
 	}
@@ -47,7 +47,7 @@ func appendEmptiedCollections(alive []vclock.Sibling, set vclock.Set, merged pax
 	}
 	deadline := LatestExpiryMillis(alive)
 	for _, s := range set.Siblings {
-		if emptiedCollectionKind(s) == state.Kind() && !merged.hasMergedSibling(s) {
+		if emptiedCollectionKind(s) == state.Kind() && !merged.includesSibling(s) {
 			shown := paxos.ToClientSibling(s)
 			alive = append(alive, vclock.Sibling{Dot: shown.Dot, Deadline: deadline, Value: shown.Value})
 		}

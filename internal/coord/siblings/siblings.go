@@ -52,8 +52,8 @@ func ReplaceSeenSiblings(
 //     one of the hidden siblings is still in set and has not expired.
 //   - The tombstone of an emptied set or map stays, because it records the removed items.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
-	merged := findPaxosMergedCRDT(set)
-	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.hasMergedSibling(s) && !IsExpired(s, now) })
+	merged := findCRDTMergeResult(set)
+	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includesSibling(s) && !IsExpired(s, now) })
 	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool {
 		stays := (hidesSome && s.Dot == merged.dot) || IsTombstoneOfEmptiedCollection(s)
 		return IsExpired(s, now) && !stays
@@ -88,9 +88,9 @@ func LiveValues(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 // collectLiveValues implements LiveValues. It appends to its first argument, which must be empty.
 func collectLiveValues(alive []vclock.Sibling, set vclock.Set, now time.Time) []vclock.Sibling {
 	set = paxos.WithoutLatePlainWrite(set)
-	merged := findPaxosMergedCRDT(set)
+	merged := findCRDTMergeResult(set)
 	for _, s := range set.Siblings {
-		if !s.Tombstone && !IsExpired(s, now) && !merged.hasMergedSibling(s) {
+		if !s.Tombstone && !IsExpired(s, now) && !merged.includesSibling(s) {
 			alive = append(alive, paxos.ToClientSibling(s))
 		}
 	}
@@ -113,24 +113,24 @@ func collectLiveValues(alive []vclock.Sibling, set vclock.Set, now time.Time) []
 // merged it into a CRDT.
 func HasSiblingsMergedByPaxos(set vclock.Set) bool {
 	set = paxos.WithoutLatePlainWrite(set)
-	return slices.ContainsFunc(set.Siblings, findPaxosMergedCRDT(set).hasMergedSibling)
+	return slices.ContainsFunc(set.Siblings, findCRDTMergeResult(set).includesSibling)
 }
 
-// A paxosMergedCRDT describes a counter, set or map into which a Paxos write has merged a key's siblings. The zero
+// A crdtMergeResult describes a counter, set or map into which a Paxos write has merged a key's siblings. The zero
 // value means that there is none.
 //
 // The original siblings stay stored until the write commits (rule: replace-when-chosen). Reads must skip them, or
 // their old TTLs would affect when the key expires.
-type paxosMergedCRDT struct {
+type crdtMergeResult struct {
 	dot     vclock.Dot
 	context vclock.History
 	// isNoOp is set if the value was written outside Paxos, and Paxos only proposed it again unchanged.
 	isNoOp bool
 }
 
-func findPaxosMergedCRDT(set vclock.Set) paxosMergedCRDT {
+func findCRDTMergeResult(set vclock.Set) crdtMergeResult {
 	if len(set.Siblings) < 2 {
-		return paxosMergedCRDT{}
+		return crdtMergeResult{}
 	}
 	// Find the sibling that Paxos wrote. Look for a new value first, since it may be the merge of the other
 	// siblings. Failing that, take a value that a no-op proposal has copied.
@@ -139,17 +139,17 @@ func findPaxosMergedCRDT(set vclock.Set) paxosMergedCRDT {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 	}
 	if strong < 0 {
-		return paxosMergedCRDT{}
+		return crdtMergeResult{}
 	}
 	shown := paxos.ToClientSibling(set.Siblings[strong])
-	// If the value is not a CRDT, decoding fails and leaves state empty, so hasMergedSibling always returns false.
+	// If the value is not a CRDT, decoding fails and leaves state empty, so includesSibling always returns false.
 	state, _ := crdt.Decode(shown.Value)
-	return paxosMergedCRDT{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
+	return crdtMergeResult{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
 }
 
-// hasMergedSibling reports whether the sibling s has been merged into m. It identifies s by its original write ID, because
+// includesSibling reports whether the sibling s has been merged into m. It identifies s by its original write ID, because
 // Paxos may have stored it again under a new one.
-func (m paxosMergedCRDT) hasMergedSibling(s vclock.Sibling) bool {
+func (m crdtMergeResult) includesSibling(s vclock.Sibling) bool {
 	if !s.Dot.Strong() {
 		return m.context.Contains(s.Dot)
 	}
@@ -228,9 +228,9 @@ func MergeCRDTs(values []vclock.Sibling) (all crdt.State, err error) {
 // AllExpired reports whether set has no live value and at least one expired value.
 func AllExpired(set vclock.Set, now time.Time) (expired bool) {
 	set = paxos.WithoutLatePlainWrite(set)
-	merged := findPaxosMergedCRDT(set)
+	merged := findCRDTMergeResult(set)
 	for _, s := range set.Siblings {
-		if merged.hasMergedSibling(s) {
+		if merged.includesSibling(s) {
 			continue
 		}
 		s = paxos.ToClientSibling(s)

@@ -54,7 +54,7 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 	found := paxos.PrepareResult{Ballot: 128}
 	found.Set, _ = found.Set.Replace(vclock.Version{}, vclock.Sibling{Dot: low, Value: state.Append(nil)})
 	next := vclock.Sibling{Value: change(state, paxos.WriteIDForBallot(found.Ballot)).Append(nil), Deadline: 1000}
-	sent := found.AddBackCausalSiblings(
+	sent := found.KeepReplacedCausalSiblings(
 		new(paxos.Proposal).BuildRecordAndMarkSent(&found, paxos.ProposedValue{Sibling: next, Causal: true}))
 	require.Len(t, sent.Siblings, 2)
 	require.EqualValues(t, 1000, LatestExpiryMillis(LiveValues(sent, time.UnixMilli(1))))
@@ -74,7 +74,7 @@ func TestNumberStaysTakenIn(t *testing.T) {
 		Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.WriteIDForBallot(found.Ballot))
 	require.NoError(t, err)
 	value := paxos.ProposedValue{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
-	sent := found.AddBackCausalSiblings(new(paxos.Proposal).BuildRecordAndMarkSent(&found, value))
+	sent := found.KeepReplacedCausalSiblings(new(paxos.Proposal).BuildRecordAndMarkSent(&found, value))
 	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).BuildNoOpRecord()
 	for _, set := range []vclock.Set{sent, sealed} {
 		require.Len(t, set.Siblings, 2)

@@ -125,7 +125,7 @@ func (h *Hints) sendToOwner(owner uint64, maxBytes int) (succeeded bool) {
 		if len(q.Records) == 0 {
 			return true
 		}
-		shared := replica.SharedBatch{Shares: h.planRelaying(d, to, &q), Batch: q}
+		shared := replica.SharedBatch{Shares: h.chooseHintsToRelay(d, to, &q), Batch: q}
 		if shared.Shares == nil {
 			msg = q.Append(nil)
 		} else {
@@ -404,10 +404,10 @@ func (h *Hints) isDeliveringTo(owner uint64) bool {
 	return h.cursors[owner] != nil || awaitsAnswers
 }
 
-// planRelaying lets a batch of hints cross the WAN only once when several owners in a remote data centre need
+// chooseHintsToRelay lets a batch of hints cross the WAN only once when several owners in a remote data centre need
 // it. The recipient passes the records on to the other owners. The result says which records of q each of them
 // needs, and d.relayed gets a matching entry for each.
-func (h *Hints) planRelaying(d *hintDelivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
+func (h *Hints) chooseHintsToRelay(d *hintDelivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
 	canPassOn := !to.Near && !to.Degraded && to.SupportsRelaying()
 	if !canPassOn || q.Counted {
 		return nil

@@ -383,7 +383,7 @@ func (h *Hints) tryForwardToFallbackNode(w *missedWrite) bool {
 		}
 		q := replica.HintRequest{
 			Targets: w.owners,
-			Request: replica.Request{To: n.UID, Epoch: w.epoch, Stamp: h.store.Clock.Now(), Key: w.Key, Record: w.Record},
+			Request: replica.Request{To: n.UID, Epoch: w.epoch, Stamp: h.store.Clock.TimestampForMessage(), Key: w.Key, Record: w.Record},
 		}
 		if !n.Up() {
 			continue

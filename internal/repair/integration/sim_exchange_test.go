@@ -398,7 +398,7 @@ func TestSimReadyBesideVerification(t *testing.T) {
 		c.Ready()
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.FillIncompressible(n.DB(), now, 2000, 4000))
+			require.NoError(c.T, probe.FillEngineWithRandomValues(n.DB(), now, 2000, 4000))
 			require.NoError(c.T, probe.Compact(n.DB()))
 		}
 		time.Sleep(2 * sim.TwoRounds)
@@ -441,7 +441,7 @@ func TestSimRepairOfSlowDisk(t *testing.T) {
 		c.Ready()
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.FillIncompressible(n.DB(), now, 1500, 4000))
+			require.NoError(c.T, probe.FillEngineWithRandomValues(n.DB(), now, 1500, 4000))
 			require.NoError(c.T, probe.Compact(n.DB()))
 		}
 		time.Sleep(sim.TwoRounds)

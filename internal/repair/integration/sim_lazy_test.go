@@ -217,7 +217,7 @@ func TestSimLazyKillCost(t *testing.T) {
 				c.Settle()
 				now := time.Now()
 				for _, n := range c.Nodes() {
-					require.NoError(c.T, probe.FillIncompressible(n.DB(), now, stored, size))
+					require.NoError(c.T, probe.FillEngineWithRandomValues(n.DB(), now, stored, size))
 					require.NoError(c.T, probe.Compact(n.DB()))
 				}
 				time.Sleep(sim.TwoRounds)
@@ -281,7 +281,7 @@ func TestSimLazySnapshot(t *testing.T) {
 			for i := range keys {
 				require.NoError(c.T, probe.DeleteWithoutHints(fmt.Sprint("key", i), c.Node(0).DB(), c.Node(1).DB()))
 			}
-			horizon := probe.Store(c.Node(0).DB()).Clock.Now()
+			horizon := probe.Store(c.Node(0).DB()).Clock.TimestampForMessage()
 			for _, n := range c.Nodes() {
 				s := probe.Store(n.DB())
 				_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, horizon)

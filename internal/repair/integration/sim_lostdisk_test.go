@@ -490,7 +490,7 @@ func TestSimFill(t *testing.T) {
 		c.Settle()
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.FillIncompressible(n.DB(), now, keys, 1000))
+			require.NoError(c.T, probe.FillEngineWithRandomValues(n.DB(), now, keys, 1000))
 		}
 		time.Sleep(sim.TwoRounds)
 		w := &sim.RandomClients{C: c, Keys: 10, Nodes: []int{0, 1}, ThinkTime: 100 * time.Millisecond}

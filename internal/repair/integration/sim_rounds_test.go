@@ -275,7 +275,7 @@ func largeStore(t *testing.T, partitions int, scene func(c *kvtest.Cluster, pass
 		c.Settle()
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.FillIncompressible(n.DB(), now, 2000, 4000))
+			require.NoError(c.T, probe.FillEngineWithRandomValues(n.DB(), now, 2000, 4000))
 			require.NoError(c.T, probe.Compact(n.DB()))
 		}
 		delay.Store(int64(500 * time.Millisecond))

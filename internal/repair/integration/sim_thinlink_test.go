@@ -127,7 +127,7 @@ func TestSimHealWithSourcesThatOutlastARequest(t *testing.T) {
 			for range 2 { // One of them always waits for the next sync.
 				writers.Go(func() {
 					for !healed.Load() {
-						_ = probe.StoreLocally(db, "busy", nil, probe.Store(db).Clock.Now())
+						_ = probe.StoreLocally(db, "busy", nil, probe.Store(db).Clock.TimestampForMessage())
 						time.Sleep(time.Millisecond)
 					}
 				})

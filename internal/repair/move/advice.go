@@ -32,7 +32,7 @@ type MemberHealth struct {
 // health has one entry per member. archiveMayLag is true if the backup archive may be far behind the cluster's
 // data. Some advice requires querying the members, and is given only if mayPoll is set.
 func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag, mayPoll bool) error {
-	s := &pollResult{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
+	s := &memberStatuses{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
 		archives: m.cluster.HasArchive(), archiveMayLag: archiveMayLag}
 	for i, member := range health {
 		s.replies[i].Incomplete = member.Incomplete
@@ -61,18 +61,18 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 }
 
 // missingMemberIDs returns the IDs of the members that did not answer, except those already removed by force.
-func (s *pollResult) missingMemberIDs() []string {
+func (s *memberStatuses) missingMemberIDs() []string {
 	return slices.DeleteFunc(s.unresponsiveAmong(s.memberIDs()), func(id string) bool { return s.Standing(s.Ring.Index(id)).Expelled })
 }
 
 // needsForcedRecovery reports whether removing the given members requires a forced recovery, which may lose writes.
-func (s *pollResult) needsForcedRecovery(goneIDs []string) bool {
+func (s *memberStatuses) needsForcedRecovery(goneIDs []string) bool {
 	return !s.hasMajorityReachedEpoch(1) || s.partitionsAtRisk(s.Ring, goneIDs).Len() > 0
 }
 
 // forcedRecoveryAdvice tells the operator what to do if so many members are missing that they cannot safely be
 // removed: restart them, restore a backup, or force a recovery. In all other cases it returns nil.
-func (s *pollResult) forcedRecoveryAdvice() error {
+func (s *memberStatuses) forcedRecoveryAdvice() error {
 	goneIDs := s.missingMemberIDs()
 	if len(goneIDs) == 0 || !s.needsForcedRecovery(goneIDs) {
 		return nil
@@ -113,7 +113,7 @@ var errCheckArchive = wording.Errorf("the archive may lack much, so stop no memb
 
 // memberRemovalAdvice returns advice to restart or remove the missing members, or nil if there are none. It assumes that
 // removing them is safe.
-func (s *pollResult) memberRemovalAdvice() error {
+func (s *memberStatuses) memberRemovalAdvice() error {
 	goneIDs := slices.DeleteFunc(s.missingMemberIDs(), func(id string) bool { return s.Standing(s.Ring.Index(id)).Lost })
 	if len(goneIDs) == 0 {
 		return nil
@@ -148,7 +148,7 @@ const syncedLossesKey = "s"
 // dataLossAdvice returns advice if all owners of some partitions are up but have lost data, so that none can
 // recover. The owners do not merge their remaining data automatically, because that could resurrect deleted keys:
 // one owner may still have a value whose tombstone the others have purged.
-func (m *Mover) dataLossAdvice(ctx context.Context, s *pollResult) error {
+func (m *Mover) dataLossAdvice(ctx context.Context, s *memberStatuses) error {
 	countUnrecoverable := func(incomplete, lostSynced []replica.Report) int {
 		return s.Ring.Select(func(p int) bool {
 			owners := s.Ring.Owners(p)
@@ -185,7 +185,7 @@ func (m *Mover) dataLossAdvice(ctx context.Context, s *pollResult) error {
 func (m *Mover) requestDataLossReports(v *cluster.View, lossFilter string) func(context.Context) []replica.Report {
 	own := make(chan cluster.Answer, 1)
 	wait := m.cluster.AskAll(v, replica.OpReport, []byte(lossFilter), own, run.Now().Add(lossReportTimeout))
-	own <- cluster.Answer{Body: m.encodeLocalReport(v, []byte(lossFilter))}
+	own <- cluster.Answer{Body: m.encodeStatusForPoll(v, []byte(lossFilter))}
 	return func(ctx context.Context) (reports []replica.Report) {
 		for _, a := range wait(ctx) {
 			// A member that does not answer is assumed to have lost nothing.
@@ -199,7 +199,7 @@ func (m *Mover) requestDataLossReports(v *cluster.View, lossFilter string) func(
 // withLinkOutageWarning prefixes the advice with a warning if a whole data centre does not answer. Usually only the
 // link is broken, and the nodes are still running. If the operator removed them, they would keep acknowledging
 // writes that never reach the rest of the cluster.
-func (s *pollResult) withLinkOutageWarning(advice error) error {
+func (s *memberStatuses) withLinkOutageWarning(advice error) error {
 	goneIDs := s.missingMemberIDs()
 	for _, n := range s.Nodes {
 		answers := func(other cluster.Node) bool { return other.Centre == n.Centre && !slices.Contains(goneIDs, other.ID) }
@@ -214,7 +214,7 @@ func (s *pollResult) withLinkOutageWarning(advice error) error {
 
 // unnamedDataCentreWarning returns advice if an owner has no data centre name although others do, so that it forms a
 // data centre of its own.
-func (s *pollResult) unnamedDataCentreWarning() error {
+func (s *memberStatuses) unnamedDataCentreWarning() error {
 	var unnamed []string
 	for i, n := range s.Nodes {
 		if n.Centre == "" && s.HoldsData(i) && !s.Standing(i).Leaving {
@@ -230,7 +230,7 @@ func (s *pollResult) unnamedDataCentreWarning() error {
 
 // misspeltDataCentreWarning returns advice if a data centre has too few owners and its name differs from a larger data
 // centre's only in case.
-func (s *pollResult) misspeltDataCentreWarning() error {
+func (s *memberStatuses) misspeltDataCentreWarning() error {
 	owners := map[string][]string{}
 	for i, n := range s.Nodes {
 		if s.HoldsData(i) && !s.Standing(i).Leaving {
@@ -253,7 +253,7 @@ func (s *pollResult) misspeltDataCentreWarning() error {
 
 // undersizedDataCentresWarning returns advice if there are three or more data centres and none has N owners. The
 // operator probably meant them to be zones.
-func (s *pollResult) undersizedDataCentresWarning() error {
+func (s *memberStatuses) undersizedDataCentresWarning() error {
 	owners := map[string]int{}
 	for i, n := range s.Nodes {
 		if s.Standing(i).Goal.Weight > 0 {

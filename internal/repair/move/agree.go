@@ -41,11 +41,11 @@ func (m *Mover) clusterViewIfMember() (*cluster.View, error) {
 // pollForMajority polls the members, and retries a few times until a majority of voters and all members in
 // awaitedIDs answer. It returns the last poll and the awaited members that never answered. It fails if no majority
 // answers.
-func (m *Mover) pollForMajority(ctx context.Context, awaitedIDs []string) (s *pollResult, unresponsive []string, err error) {
+func (m *Mover) pollForMajority(ctx context.Context, awaitedIDs []string) (s *memberStatuses, unresponsive []string, err error) {
 	unresponsive = awaitedIDs
 	for n := 1; ; n++ {
 		v, err := m.clusterViewIfMember()
-		err = cmp.Or(run.ContextErr(ctx), err)
+		err = cmp.Or(run.TranslateContextErr(ctx), err)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -53,7 +53,7 @@ func (m *Mover) pollForMajority(ctx context.Context, awaitedIDs []string) (s *po
 		unresponsive = s.unresponsiveAmong(unresponsive)
 		switch {
 		case s.hasMajorityReachedEpoch(1) && (n == maxPollAttempts || len(unresponsive) == 0):
-			return s, unresponsive, run.ContextErr(ctx)
+			return s, unresponsive, run.TranslateContextErr(ctx)
 		case n == maxPollAttempts:
 			return nil, nil, fmt.Errorf("%w: most of the %d members do not answer, so no change can be agreed; %w",
 				errs.Unavailable, v.Voters(), cmp.Or(s.forcedRecoveryAdvice(), errStartOrRecover))
@@ -151,9 +151,9 @@ func (m *Mover) propagateEpoch(ctx context.Context) error {
 	}
 }
 
-// AbortChanges cancels all unfinished membership changes. Nodes that were still joining must then leave the
-// cluster, and AbortChanges waits briefly for that.
-func (m *Mover) AbortChanges(ctx context.Context) error {
+// AbortMembershipChanges cancels all unfinished membership changes. Nodes that were still joining must then leave the
+// cluster, and AbortMembershipChanges waits briefly for that.
+func (m *Mover) AbortMembershipChanges(ctx context.Context) error {
 	if _, _, err := m.pollForMajority(ctx, nil); err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func (m *Mover) Intent() (callerMetadata []byte, epoch uint64, err error) {
 // SwapIntent stores an opaque, caller-defined value in the cluster's configuration. It is a compare-and-swap: the
 // value is proposed only while expectedEpoch is the newest.
 func (m *Mover) SwapIntent(ctx context.Context, expectedEpoch uint64, callerMetadata []byte) (swapped bool, err error) {
-	if err := run.ContextErr(ctx); err != nil {
+	if err := run.TranslateContextErr(ctx); err != nil {
 		return false, err
 	}
 	proposed := false
@@ -217,17 +217,17 @@ func (m *Mover) UpgradeClusterFormat(ctx context.Context) error {
 	if err := m.proposeUntilAgreed(ctx, versionWaitTimeout, epochEnablingPaxos); err != nil {
 		return err
 	}
-	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, epochEnablingAutoOwnership)
+	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, epochEnablingOwnerSelection)
 	if err != nil && !errors.Is(err, topology.ErrOlderMembers) {
 		return err
 	}
 	return m.propagateEpoch(ctx)
 }
 
-// epochEnablingAutoOwnership returns the epoch that upgrades the cluster to format 4, or nil if the cluster is
+// epochEnablingOwnerSelection returns the epoch that upgrades the cluster to format 4, or nil if the cluster is
 // already upgraded. Format 4 lets the cluster choose by itself which members store data. Only members with data
 // vote in that format, so the upgrade requires a majority of them to be up.
-func epochEnablingAutoOwnership(v *cluster.View) (*topology.Epoch, error) {
+func epochEnablingOwnerSelection(v *cluster.View) (*topology.Epoch, error) {
 	if v.Roles {
 		return nil, nil
 	}

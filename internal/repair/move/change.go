@@ -58,7 +58,7 @@ func (c *MembershipChange) Step(ctx context.Context) (p Progress, done bool, err
 	} else {
 		_ = c.mover.cluster.AwaitEpoch(ctx, c.mover.cluster.View().Number+1, run.Now().Add(2*pollInterval(run.Since(c.began))))
 	}
-	err = cmp.Or(err, run.ContextErr(ctx))
+	err = cmp.Or(err, run.TranslateContextErr(ctx))
 	if err == nil && !c.agreed {
 		err = c.proposeIfNewNodesReady(ctx)
 	}
@@ -69,9 +69,9 @@ func (c *MembershipChange) Step(ctx context.Context) (p Progress, done bool, err
 	switch {
 	case err != nil && ctx.Err() != nil && c.agreed:
 		return c.progress, false, wording.Errorf("%w; the change goes on until it ends "+
-			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitReasonForErrorMessage())
+			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitReasonSuffix())
 	case err != nil && ctx.Err() != nil:
-		return c.progress, false, fmt.Errorf("%w%s", err, c.waitReasonForErrorMessage())
+		return c.progress, false, fmt.Errorf("%w%s", err, c.waitReasonSuffix())
 	case err != nil:
 		return c.progress, false, err
 	case done:
@@ -95,7 +95,7 @@ func (c *MembershipChange) Step(ctx context.Context) (p Progress, done bool, err
 
 // declareStuckLeaversLost declares a leaving member lost if it has died or is stuck in an old epoch, for
 // example because its disk has failed. The removal then continues without waiting for that member's data.
-func (c *MembershipChange) declareStuckLeaversLost(ctx context.Context, s *pollResult) error {
+func (c *MembershipChange) declareStuckLeaversLost(ctx context.Context, s *memberStatuses) error {
 	behind := slices.DeleteFunc(c.pendingRemovals(s.View), func(id string) bool {
 		i := s.Ring.Index(id)
 		return s.epochs[i] >= s.Number || s.Standing(i).Lost
@@ -111,7 +111,7 @@ func (c *MembershipChange) declareStuckLeaversLost(ctx context.Context, s *pollR
 	return nil
 }
 
-func (c *MembershipChange) waitReasonForErrorMessage() string {
+func (c *MembershipChange) waitReasonSuffix() string {
 	if c.progress.Waiting == "" {
 		return ""
 	}
@@ -120,7 +120,7 @@ func (c *MembershipChange) waitReasonForErrorMessage() string {
 
 // updateProgress sets c.progress from the members' reports. While no partitions are moving, it uses the figures of
 // the last rebalancing.
-func (c *MembershipChange) updateProgress(ctx context.Context, s *pollResult) {
+func (c *MembershipChange) updateProgress(ctx context.Context, s *memberStatuses) {
 	p := s.progress(wording.For(ctx))
 	if s.Move == nil {
 		p.Total = c.progress.Total
@@ -159,7 +159,7 @@ func (c *MembershipChange) validateAndHoldBackNewNodes(ctx context.Context) erro
 		}
 		_, _, err = trial.Plan(v.Epoch)
 	}
-	err = cmp.Or(run.ContextErr(ctx), err)
+	err = cmp.Or(run.TranslateContextErr(ctx), err)
 	if err != nil {
 		return err
 	}
@@ -193,7 +193,7 @@ func (c *MembershipChange) validateAndHoldBackNewNodes(ctx context.Context) erro
 func (c *MembershipChange) proposeIfNewNodesReady(ctx context.Context) error {
 	v := c.mover.cluster.View()
 	gathered := true
-	var s *pollResult
+	var s *memberStatuses
 	for _, id := range c.deferredJoins {
 		i := v.Ring.Index(id)
 		switch {

@@ -42,7 +42,7 @@ func (m *Mover) driveLoop() {
 	for {
 		v := m.cluster.View()
 		until := run.Forever
-		if v != nil && v.Self >= 0 && (!v.Settled() || m.assignsRolesAutomatically(v)) {
+		if v != nil && v.Self >= 0 && (!v.Settled() || m.managesOwnersOrShutdowns(v)) {
 			if v.Number != epoch {
 				epoch = v.Number
 				learned = run.Now()
@@ -62,7 +62,7 @@ func (m *Mover) driveLoop() {
 // nextEpochToPropose returns the epoch that this node should propose now, or nil. epochAge is how long the node has
 // known the current epoch.
 func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *topology.Epoch {
-	if next := m.epochResumingDeferredJoins(v); next != nil {
+	if next := m.epochToLetWaitingNodesJoin(v); next != nil {
 		return next
 	}
 	rank := rankAmongProposers(v)
@@ -132,10 +132,10 @@ func rankAmongProposers(v *cluster.View) int {
 	return -1
 }
 
-// epochResumingDeferredJoins returns an epoch that releases the nodes left waiting by an abandoned membership
+// epochToLetWaitingNodesJoin returns an epoch that releases the nodes left waiting by an abandoned membership
 // change, or nil if there are none. A change that adds nodes puts their joins on hold, so that they can join
 // together. Once released, each node joins on its own.
-func (m *Mover) epochResumingDeferredJoins(v *cluster.View) (next *topology.Epoch) {
+func (m *Mover) epochToLetWaitingNodesJoin(v *cluster.View) (next *topology.Epoch) {
 	own := joinsDeferredByThisNode(v)
 	m.mu.Lock()
 	wanted := slices.DeleteFunc(slices.Clone(own), func(id string) bool { return !slices.Contains(m.mu.deferredJoins, id) })
@@ -146,11 +146,11 @@ func (m *Mover) epochResumingDeferredJoins(v *cluster.View) (next *topology.Epoc
 	return next
 }
 
-func joinsDeferredByThisNode(v *cluster.View) (ids []string) {
+func joinsDeferredByThisNode(v *cluster.View) (waitingNodeIDs []string) {
 	for _, h := range v.Holds {
 		if h.By == v.Members[v.Self].UID {
-			ids = append(ids, h.ID)
+			waitingNodeIDs = append(waitingNodeIDs, h.ID)
 		}
 	}
-	return ids
+	return waitingNodeIDs
 }

@@ -114,7 +114,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hi
 	}
 	if cl.SupportsEpochFormat(2) {
 		cl.HandleLongRunning(replica.OpPull, m.servePageRequest)
-		cl.HandleBroadcast(replica.OpReport, m.encodeLocalReport)
+		cl.HandleBroadcast(replica.OpReport, m.encodeStatusForPoll)
 		cl.HandleBroadcast(replica.OpSizes, m.buildPartitionSizesReply)
 	}
 	return m
@@ -130,7 +130,7 @@ func (m *Mover) Start() {
 		last = m.lastAppliedOptions(v)
 		m.optionsAgreed = make(chan struct{})
 	}
-	m.life.Go(func() { m.applyOptions(last) })
+	m.life.Go(func() { m.applyOptionsChangedSince(last) })
 }
 
 // TimeSinceStreamingBegan returns how long this node has continuously had partitions left to receive.

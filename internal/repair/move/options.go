@@ -93,9 +93,9 @@ func (m *Mover) AwaitOptionsAgreed(ctx context.Context) {
 	}
 }
 
-// applyOptions makes the cluster accept the startup options that have changed. Its argument holds the previous
+// applyOptionsChangedSince makes the cluster accept the startup options that have changed. Its argument holds the previous
 // options. It then stores the current options, for comparison at the next start.
-func (m *Mover) applyOptions(last Options) {
+func (m *Mover) applyOptionsChangedSince(last Options) {
 	for m.cluster.View() == nil {
 		if !m.awaitNextEpoch(nil, run.Forever) {
 			return

@@ -200,7 +200,7 @@ func (x *partitionStreamer) fetchPage(r pageRequest) (*streamedPage, error) {
 // fetchFromFirstSource fetches the bulk of a page from from[0]. It then narrows q, so that the remaining sources
 // send only the records that from[0] lacks.
 func (x *partitionStreamer) fetchFromFirstSource(from []cluster.Target, q *replica.Pull, pg *streamedPage) error {
-	a := sourceReply{source: from[0].Node}
+	a := pageReply{source: from[0].Node}
 	x.fetchFromSource(&a, *q, pg, pg.firstReply)
 	if a.err != nil {
 		return a.err
@@ -223,11 +223,11 @@ func (x *partitionStreamer) fetchFromFirstSource(from []cluster.Target, q *repli
 }
 
 // fetchFromOtherSources sends q concurrently to all sources except the first.
-func (x *partitionStreamer) fetchFromOtherSources(from []cluster.Target, q replica.Pull, pg *streamedPage) []sourceReply {
+func (x *partitionStreamer) fetchFromOtherSources(from []cluster.Target, q replica.Pull, pg *streamedPage) []pageReply {
 	if len(from) < 2 {
 		return nil
 	}
-	answers := make([]sourceReply, len(from)-1)
+	answers := make([]pageReply, len(from)-1)
 	var asking sync.WaitGroup
 	for i := range answers {
 		answers[i].source = from[i+1].Node
@@ -237,8 +237,8 @@ func (x *partitionStreamer) fetchFromOtherSources(from []cluster.Target, q repli
 	return answers
 }
 
-// A sourceReply is one source's reply to a request for a page.
-type sourceReply struct {
+// A pageReply is one source's reply to a request for a page.
+type pageReply struct {
 	source *cluster.Node
 	replica.Pulled
 	bytes int // bytes received over the network
@@ -247,12 +247,12 @@ type sourceReply struct {
 
 // fetchFromSource requests a page from one node, a.source, which may be this node. It stores the decoded reply or
 // the error in a.
-func (x *partitionStreamer) fetchFromSource(a *sourceReply, q replica.Pull, pg *streamedPage, into *replyBuffer) {
+func (x *partitionStreamer) fetchFromSource(a *pageReply, q replica.Pull, pg *streamedPage, into *replyBuffer) {
 	p := pg.partition
 	var got cluster.Answer
 	deadline := run.Now().Add(pg.step.ScaleTimeout(x.mover.life.MaxRequest))
 	q.To = a.source.UID
-	q.Stamp = x.mover.store.Clock.Now()
+	q.Stamp = x.mover.store.Clock.TimestampForMessage()
 	if a.source.Local() {
 		q.Above = x.mover.store.Horizons.ForPartition(p).Recorded
 		head, body, err := x.mover.readPage(x.view, &q, new(pageBuffers), deadline)
@@ -276,7 +276,7 @@ func (x *partitionStreamer) fetchFromSource(a *sourceReply, q replica.Pull, pg *
 
 // addReplyMetadata updates the page with a reply's size, its requested pause, and the timestamp up to which its
 // sender rejects writes.
-func (pg *streamedPage) addReplyMetadata(a *sourceReply) {
+func (pg *streamedPage) addReplyMetadata(a *pageReply) {
 	pg.bytes += a.bytes
 	pg.pause = max(pg.pause, a.Pause)
 	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)

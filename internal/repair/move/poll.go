@@ -31,9 +31,9 @@ const (
 	diskFullCooldown = time.Minute
 )
 
-// A pollResult holds the status that each member reported in one poll. reports, replies and epochs have one entry
+// A memberStatuses holds the status that each member reported in one poll. reports, replies and epochs have one entry
 // per member, in the order of View.Nodes.
-type pollResult struct {
+type memberStatuses struct {
 	*cluster.View
 	reports []topology.Report
 	replies []replica.Report
@@ -48,9 +48,9 @@ type pollResult struct {
 	archiveMayLag bool
 }
 
-// encodeLocalReport encodes this node's status for a member that polls it, including its streaming progress and any
+// encodeStatusForPoll encodes this node's status for a member that polls it, including its streaming progress and any
 // lost data.
-func (m *Mover) encodeLocalReport(v *cluster.View, lossFilter []byte) []byte {
+func (m *Mover) encodeStatusForPoll(v *cluster.View, lossFilter []byte) []byte {
 	r := replica.Report{Reply: m.store.ReplyHeader(replica.OK), Incomplete: m.store.Damage.IncompletePartitions()}
 	r.Epoch = v.Number
 	if string(lossFilter) == syncedLossesKey {
@@ -101,10 +101,10 @@ func (m *Mover) notReadyReason() string {
 }
 
 // pollMembers asks all members for their health and rebalancing progress.
-func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
+func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberStatuses {
 	n := len(v.Nodes)
 	own := make(chan cluster.Answer, 1)
-	s := &pollResult{
+	s := &memberStatuses{
 		View:     v,
 		reports:  make([]topology.Report, n),
 		replies:  make([]replica.Report, n),
@@ -115,7 +115,7 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 	began := run.Now()
 	within := min(step.ScaleTimeout(pollTimeout), max(m.life.MaxRequest, pollTimeout))
 	wait := m.cluster.AskAll(v, replica.OpReport, []byte{'*'}, own, began.Add(within))
-	own <- cluster.Answer{Body: m.encodeLocalReport(v, nil), Epoch: v.Number}
+	own <- cluster.Answer{Body: m.encodeStatusForPoll(v, nil), Epoch: v.Number}
 	answers := wait(ctx)
 	heardOf := m.cluster.GossipStates()
 	took := run.Since(began)
@@ -169,7 +169,7 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 }
 
 // hasMajorityReachedEpoch reports whether a majority of voters answered with the given epoch or a later one.
-func (s *pollResult) hasMajorityReachedEpoch(epoch uint64) bool {
+func (s *memberStatuses) hasMajorityReachedEpoch(epoch uint64) bool {
 	votes := 0
 	for i := range s.Nodes {
 		if s.Standing(i).Votes() && s.epochs[i] >= epoch {
@@ -180,7 +180,7 @@ func (s *pollResult) hasMajorityReachedEpoch(epoch uint64) bool {
 }
 
 // unresponsiveAmong returns the members in ids that did not answer.
-func (s *pollResult) unresponsiveAmong(ids []string) []string {
+func (s *memberStatuses) unresponsiveAmong(ids []string) []string {
 	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool {
 		i := s.Ring.Index(id)
 		return i < 0 || s.epochs[i] > 0
@@ -191,7 +191,7 @@ func (s *pollResult) unresponsiveAmong(ids []string) []string {
 // already declared lost, never return. A partition with such an owner is at risk if a majority of its owners are
 // gone or have lost data, because a write may have reached only that majority. The same test applies within each
 // data centre that has several owners.
-func (s *pollResult) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
+func (s *memberStatuses) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
 	mostGone := func(owners []int32, p int) bool {
 		away := 0
 		incomplete := 0
@@ -279,7 +279,7 @@ func (m *Mover) Progress(ctx context.Context, v *cluster.View) Progress {
 	return m.pollMembers(ctx, v).progress(wording.For(ctx))
 }
 
-func (s *pollResult) progress(reader wording.Reader) (p Progress) {
+func (s *memberStatuses) progress(reader wording.Reader) (p Progress) {
 	reports := slices.Clone(s.reports)
 	for i, r := range reports {
 		if !r.Answered && !r.Dead {

@@ -63,7 +63,7 @@ func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss Forced
 		}
 		interrupted := run.Pause(ctx, repollDelay) != nil
 		if interrupted || run.Since(began) > 4*m.cluster.FailureDetectionTime() {
-			return ForcedRecoveryLoss{}, errors.Join(waiting, run.ContextErr(ctx))
+			return ForcedRecoveryLoss{}, errors.Join(waiting, run.TranslateContextErr(ctx))
 		}
 	}
 	m.life.Logger.Error("kvstore: members were expelled by force; acknowledged writes may be lost",
@@ -89,7 +89,7 @@ func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss Forced
 
 // excludeReplacedMembers returns goneIDs without the members that were restarted with an empty data directory. Such
 // a member stays in the cluster, and gets its data once the lost members are expelled.
-func (s *pollResult) excludeReplacedMembers(goneIDs []string) []string {
+func (s *memberStatuses) excludeReplacedMembers(goneIDs []string) []string {
 	return slices.DeleteFunc(slices.Clone(goneIDs), func(id string) bool {
 		i := s.Ring.Index(id)
 		if i < 0 || s.epochs[i] == 0 {
@@ -128,7 +128,7 @@ var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing
 
 // validateForcedRecovery checks whether a forced recovery may start. It returns rejectErr if the recovery is unnecessary or
 // names the wrong members, and waitErr if the caller should try again later.
-func (s *pollResult) validateForcedRecovery(goneIDs []string) (waitErr, rejectErr error) {
+func (s *memberStatuses) validateForcedRecovery(goneIDs []string) (waitErr, rejectErr error) {
 	for i, n := range s.Nodes {
 		switch named, r := slices.Contains(goneIDs, n.ID), s.reports[i]; {
 		case named && s.epochs[i] > 0:
@@ -150,7 +150,7 @@ func (s *pollResult) validateForcedRecovery(goneIDs []string) (waitErr, rejectEr
 	return waitErr, nil
 }
 
-func (s *pollResult) memberIDs() (ids []string) {
+func (s *memberStatuses) memberIDs() (ids []string) {
 	for _, n := range s.Nodes {
 		ids = append(ids, n.ID)
 	}
@@ -159,7 +159,7 @@ func (s *pollResult) memberIDs() (ids []string) {
 
 // dataLossIfExpelled returns the data that may be lost if the given members are expelled. During a partition move
 // it checks both the old and the new owners, because the move may have finished without this node's knowledge.
-func (s *pollResult) dataLossIfExpelled(goneIDs []string) ForcedRecoveryLoss {
+func (s *memberStatuses) dataLossIfExpelled(goneIDs []string) ForcedRecoveryLoss {
 	left := func(i int32) bool { return !s.Standing(int(i)).Lost && !slices.Contains(goneIDs, s.Nodes[i].ID) }
 	return ForcedRecoveryLoss{s.Ring, s.partitionsAtRisk(s.Ring, goneIDs).Union(s.partitionsAtRisk(s.Target(), goneIDs)),
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
@@ -167,7 +167,7 @@ func (s *pollResult) dataLossIfExpelled(goneIDs []string) ForcedRecoveryLoss {
 
 // expelMembers removes the members in goneIDs from the cluster, along with unresponsive members that were declared lost
 // earlier. If too few voters remain for a majority, it forces the new epoch instead of proposing it.
-func (m *Mover) expelMembers(ctx context.Context, s *pollResult, goneIDs []string) error {
+func (m *Mover) expelMembers(ctx context.Context, s *memberStatuses, goneIDs []string) error {
 	v := s.View
 	goneIDs = slices.Clone(goneIDs)
 	for i, n := range v.Nodes {

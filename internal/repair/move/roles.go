@@ -28,7 +28,7 @@ func (m *Mover) absenceLoop() {
 		v := m.cluster.View()
 		if v != nil && v.Self >= 0 && v.Policy.Owners > 0 && v.Standing(int(v.Self)).Votes() {
 			heardOf := m.cluster.GossipStates()
-			missed = missed.Advance(absenceTick, v.Epoch, func(i int) bool { return mayBeDown(&v.Nodes[i], heardOf) })
+			missed = missed.AfterTick(absenceTick, v.Epoch, func(i int) bool { return mayBeDown(&v.Nodes[i], heardOf) })
 		} else {
 			missed = nil
 		}
@@ -86,7 +86,7 @@ func (m *Mover) unreachableDurations() fleet.UnreachableDurations {
 // cluster uses them to choose which members store data. It returns "" if that choice is not automatic and the node
 // is not stopping.
 func (m *Mover) instanceStatusJSON(v *cluster.View) string {
-	if !m.assignsRolesAutomatically(v) && !m.IsStopping() {
+	if !m.managesOwnersOrShutdowns(v) && !m.IsStopping() {
 		return ""
 	}
 	engine := m.store.Engine().Metrics()
@@ -96,14 +96,14 @@ func (m *Mover) instanceStatusJSON(v *cluster.View) string {
 	}
 	b, _ := json.Marshal(fleet.InstanceStatus{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stopID.Load(), Ready: m.cluster.Ready(),
 		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.unreachableDurations(),
-		HeldBack: m.readinessWithheld.Load(), Patient: m.mayDelayDataHandover()})
+		HeldBack: m.readinessWithheld.Load(), Patient: m.hasTimeToDelayHandover()})
 	return string(b)
 }
 
-// assignsRolesAutomatically reports whether the cluster is in charge of either of these decisions:
+// managesOwnersOrShutdowns reports whether the cluster is in charge of either of these decisions:
 //   - Which members store data. This applies if Policy.Owners is set.
 //   - The order in which members shut down. This applies while any member is stopping.
-func (m *Mover) assignsRolesAutomatically(v *cluster.View) bool {
+func (m *Mover) managesOwnersOrShutdowns(v *cluster.View) bool {
 	return v.Policy.Owners > 0 || m.cfg.Policy.Owners > 0 || anyMemberStopping(v)
 }
 
@@ -116,11 +116,11 @@ func anyMemberStopping(v *cluster.View) bool {
 func (m *Mover) ownersMayNeedToChange(v *cluster.View) bool {
 	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.HasTooFewOwners(v.Epoch, n.Centre) }
 	membersChange := anyMemberStopping(v) || len(m.unreachableDurations()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
-	return v.Policy != m.cfg.Policy || membersChange || fleet.ShouldMoveToLowerPodOrdinal(v.Epoch)
+	return v.Policy != m.cfg.Policy || membersChange || fleet.ShouldMoveDataToLowerOrdinal(v.Epoch)
 }
 
 // fleetMembers converts the poll's replies for package fleet, which chooses the members that store data.
-func (s *pollResult) fleetMembers() ([]fleet.Member, error) {
+func (s *memberStatuses) fleetMembers() ([]fleet.Member, error) {
 	members := make([]fleet.Member, len(s.reports))
 	for i, r := range s.reports {
 		members[i] = fleet.Member{Report: r, Silent: s.epochs[i] == 0}
@@ -133,7 +133,7 @@ func (s *pollResult) fleetMembers() ([]fleet.Member, error) {
 
 // planOwnersAndStandbys decides from the members' reports which of them should store data. It returns the epoch to
 // propose, if any, or the reason why a necessary change must wait.
-func (s *pollResult) planOwnersAndStandbys() (next *topology.Epoch, waitReason, err error) {
+func (s *memberStatuses) planOwnersAndStandbys() (next *topology.Epoch, waitReason, err error) {
 	members, err := s.fleetMembers()
 	if err != nil {
 		return nil, nil, err
@@ -144,9 +144,9 @@ func (s *pollResult) planOwnersAndStandbys() (next *topology.Epoch, waitReason, 
 // shouldDelayDataHandover reports whether to postpone the epoch next, in which stopping nodes hand over their
 // partitions. It is postponed if the whole cluster seems to be shutting down, because the new owners would then
 // stop too.
-func (s *pollResult) shouldDelayDataHandover(next *topology.Epoch) bool {
+func (s *memberStatuses) shouldDelayDataHandover(next *topology.Epoch) bool {
 	members, err := s.fleetMembers()
-	return err == nil && fleet.ShouldDelayHandover(s.Epoch, next, members)
+	return err == nil && fleet.ShouldDelayOwnershipChange(s.Epoch, next, members)
 }
 
 // explainWhyOwnerNotReplaced returns the reason why an absent or stopping owner has not been replaced yet, or nil.
@@ -192,7 +192,7 @@ func (m *Mover) maxDataHandoverDelay(ctx context.Context) time.Duration {
 	return within / 3
 }
 
-func (m *Mover) mayDelayDataHandover() bool {
+func (m *Mover) hasTimeToDelayHandover() bool {
 	until := m.delayHandoverUntil.Load()
 	return until != nil && run.Now().Before(*until)
 }
@@ -212,7 +212,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		}
 		// If the node has hit an error that only a restart clears, let it close immediately. The cluster no longer
 		// relies on its data or answers its requests, so waiting would only delay the restart.
-		_, err := m.cluster.ServingView()
+		_, err := m.cluster.ViewIfReady()
 		if errors.Is(err, cluster.ErrReopen) {
 			return nil, nil
 		}
@@ -227,7 +227,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if ctx.Err() == nil || waiting == nil {
 			// Remember what the shutdown is waiting for. If ctx has ended, the latest check may have been
 			// interrupted, so an earlier reason is kept instead.
-			waiting = AddOwnersOptionAdvice(latest, why)
+			waiting = SuggestOwnersOption(latest, why)
 		}
 		late := ctx.Err() != nil || run.Since(began) > standbyStopTimeout
 		mayClose := why == nil && (late || !m.hasHintsToDeliver(v))
@@ -235,7 +235,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		case mayClose, late && !needed:
 			return latest, nil
 		case ctx.Err() != nil:
-			return latest, fmt.Errorf("%w; %w", waiting, run.ContextErr(ctx))
+			return latest, fmt.Errorf("%w; %w", waiting, run.TranslateContextErr(ctx))
 		}
 		if waiting != nil && !run.Now().Before(logAt) {
 			logAt = run.Now().Add(stopLogInterval)
@@ -246,10 +246,10 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 	}
 }
 
-// AddOwnersOptionAdvice extends err with a suggestion to set Options.Owners. That option makes stopping nodes hand over
+// SuggestOwnersOption extends err with a suggestion to set Options.Owners. That option makes stopping nodes hand over
 // their data, which is necessary if they never return. It returns err unchanged if err is nil, the option is
 // already set, or no member has shut down while holding data.
-func AddOwnersOptionAdvice(v *cluster.View, err error) error {
+func SuggestOwnersOption(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err
 	}

@@ -76,13 +76,13 @@ type Clock struct {
 
 	mu struct {
 		sync.Mutex
-		update *ceilingUpdate // the update in progress, or nil
+		update *timestampCeilingWrite // the update in progress, or nil
 	}
 }
 
-// A ceilingUpdate is a disk write, still in progress, of a higher upper bound on timestamps. All goroutines that
+// A timestampCeilingWrite is a disk write, still in progress, of a higher upper bound on timestamps. All goroutines that
 // need the new bound wait for the same update.
-type ceilingUpdate struct {
+type timestampCeilingWrite struct {
 	began time.Time
 	done  chan struct{} // closed when err is set
 	err   error
@@ -135,8 +135,8 @@ func (c *Clock) StampAtStartup() uint64 { return c.resumed }
 // ForceAdvance advances the clock to stamp, however far in the future that is.
 func (c *Clock) ForceAdvance(stamp uint64) { c.stamps.Adopt(stamp) }
 
-// Current returns this node's current timestamp, even if it is too far ahead for other nodes to accept.
-func (c *Clock) Current() (timestamp uint64) { return c.stamps.Now() }
+// CurrentTimestamp returns this node's current timestamp, even if it is too far ahead for other nodes to accept.
+func (c *Clock) CurrentTimestamp() (timestamp uint64) { return c.stamps.Now() }
 
 // TryAdvancePast advances the clock past lowerBound without blocking. It returns false if that would need a disk
 // write, or if lowerBound is too far in the future.
@@ -154,24 +154,24 @@ func (c *Clock) TimestampAtNowPlus(offset time.Duration) uint64 {
 	return vclock.NewStamp(c.PhysicalTime().Add(offset))
 }
 
-// StampAheadOfWallClock returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
+// TimestampAtWallTimePlus returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
 // back to TimestampAtNowPlus.
 //
 // Prefer this method if the result will be used to advance c. Just after startup, TimestampAtNowPlus may count from
 // c's highest timestamp instead of the wall time. Each advance would then build on the previous one: three quick
 // advances of 10 ms would put c 30 ms ahead, instead of 10 ms.
-func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
+func (c *Clock) TimestampAtWallTimePlus(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.PhysicalTime().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
 	}
 	return c.TimestampAtNowPlus(lead)
 }
 
-// SkewAfterCrash returns how far timestamps are still ahead of real time because of a crash. After a crash the
+// TimeAheadDueToCrash returns how far timestamps are still ahead of real time because of a crash. After a crash the
 // clock resumes from its saved upper bound, which lies slightly in the future. The result is 0 if the skew is
 // larger than a crash can explain, which suggests that the wall clock was set back.
-func (c *Clock) SkewAfterCrash() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.clusterOrWallTime(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowDiskMargin {
+func (c *Clock) TimeAheadDueToCrash() time.Duration {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.wallTimeCorrectedByMajority(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowDiskMargin {
 		return max(d, 0)
 	}
 	return 0
@@ -181,7 +181,7 @@ func (c *Clock) SkewAfterCrash() time.Duration {
 // normally the upper bound on timestamps that the process saved. If a crash has left that bound in the future, the
 // result is the current time.
 func (c *Clock) PreviousRunEnd() (timestamp uint64) {
-	if lead := c.SkewAfterCrash(); lead > 0 {
+	if lead := c.TimeAheadDueToCrash(); lead > 0 {
 		return addDurationToTimestamp(c.oldCeiling, -lead)
 	}
 	return c.oldCeiling
@@ -212,29 +212,31 @@ func (c *Clock) IsDirectoryRolledBack(earlierDurableStamp uint64) bool {
 // wall clock was probably set back. RemainingStartupDelay then returns 0, and other nodes coordinate this node's
 // writes instead.
 func (c *Clock) RemainingStartupDelay() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.clusterOrWallTime(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowDiskMargin {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.wallTimeCorrectedByMajority(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowDiskMargin {
 		return max(d, 0)
 	}
 	return 0
 }
 
-// Now returns the timestamp to put in outgoing messages. It returns 0 while this node's timestamps are too far
+// TimestampForMessage returns the timestamp to put in outgoing messages. It returns 0 while this node's timestamps are too far
 // ahead, so that peers neither adopt them nor reject the message.
-func (c *Clock) Now() (timestampOrZero uint64) { return c.outgoingStampAt(run.Now()) }
+func (c *Clock) TimestampForMessage() (timestampOrZero uint64) {
+	return c.computeMessageTimestamp(run.Now())
+}
 
-// NowFromCachedTime is like Now, but takes a recent result of run.Now from the caller to save a clock read.
-func (c *Clock) NowFromCachedTime(now time.Time) (timestampOrZero uint64) {
-	if stamp := c.outgoingStampAt(now); stamp != 0 {
+// TimestampForMessageFromCachedTime is like Now, but takes a recent result of run.Now from the caller to save a clock read.
+func (c *Clock) TimestampForMessageFromCachedTime(cachedNow time.Time) (timestampOrZero uint64) {
+	if stamp := c.computeMessageTimestamp(cachedNow); stamp != 0 {
 		return stamp
 	}
 	// This node's timestamps seem too far in the future, but the cached time may just be out of date. Try again
 	// with the current time.
-	return c.Now()
+	return c.TimestampForMessage()
 }
 
-func (c *Clock) outgoingStampAt(now time.Time) uint64 {
+func (c *Clock) computeMessageTimestamp(now time.Time) uint64 {
 	wall := c.life.WallTimeAt(now)
-	t := c.clusterOrWallTime(now, wall)
+	t := c.wallTimeCorrectedByMajority(now, wall)
 	last := c.Last()
 	stamp := vclock.NewStamp(t)
 	if c.oldCeiling > stamp && vclock.StampTime(c.oldCeiling).After(t) {
@@ -242,7 +244,7 @@ func (c *Clock) outgoingStampAt(now time.Time) uint64 {
 	}
 	// Send no timestamp if it would be too far in the future for peers to accept. The first condition is only a
 	// shortcut, because this code runs for every message.
-	if vclock.StampTime(last).After(t) && c.excessSkewAt(last, wall, t) > 0 {
+	if vclock.StampTime(last).After(t) && c.skewBeyondLimitAt(last, wall, t) > 0 {
 		return 0
 	}
 	return max(stamp, last)
@@ -292,7 +294,7 @@ func (c *Clock) IssueTimestamp(ctx context.Context, lowerBound uint64, deadline 
 		case !errors.Is(err, vclock.ErrCeiling):
 			return 0, err
 		}
-		r := c.startCeilingUpdate(func() error { return c.raiseCeilingAbove(lowerBound) })
+		r := c.startTimestampCeilingWrite(func() error { return c.raiseTimestampCeilingAbove(lowerBound) })
 		if r == nil {
 			return 0, fmt.Errorf("%w: %d requests wait for the disk", errs.Overloaded, run.MaxWorkers)
 		}
@@ -333,15 +335,15 @@ func (c *Clock) RecordWriteActivity() {
 	}
 }
 
-// startCeilingUpdate runs raiseCeiling on a worker, or returns the update that is already running. It returns nil
+// startTimestampCeilingWrite runs raiseCeiling on a worker, or returns the update that is already running. It returns nil
 // if no worker is free.
-func (c *Clock) startCeilingUpdate(raiseCeiling func() error) *ceilingUpdate {
+func (c *Clock) startTimestampCeilingWrite(raiseCeiling func() error) *timestampCeilingWrite {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.update != nil {
 		return c.mu.update
 	}
-	r := &ceilingUpdate{began: run.Now(), done: make(chan struct{})}
+	r := &timestampCeilingWrite{began: run.Now(), done: make(chan struct{})}
 	started := c.life.Workers.TryGo(func() {
 		r.err = raiseCeiling()
 		c.mu.Lock()
@@ -355,8 +357,8 @@ func (c *Clock) startCeilingUpdate(raiseCeiling func() error) *ceilingUpdate {
 	return c.mu.update
 }
 
-// raiseCeilingAbove ensures that the saved upper bound on timestamps is above both stamp and the current timestamp.
-func (c *Clock) raiseCeilingAbove(stamp uint64) error {
+// raiseTimestampCeilingAbove ensures that the saved upper bound on timestamps is above both stamp and the current timestamp.
+func (c *Clock) raiseTimestampCeilingAbove(stamp uint64) error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	needed := max(stamp, c.stamps.Now())
@@ -374,7 +376,7 @@ func (c *Clock) RefreshTimestampCeiling() error {
 	if lead == ceilingAhead {
 		return c.raiseCeilingIfAlmostReached()
 	}
-	r := c.startCeilingUpdate(c.raiseCeilingIfAlmostReached)
+	r := c.startTimestampCeilingWrite(c.raiseCeilingIfAlmostReached)
 	if r == nil || run.Since(r.began) < lead {
 		return nil
 	}
@@ -416,7 +418,7 @@ func (c *Clock) RaiseCeilingAboveLastStamp() error {
 func (c *Clock) nextCeiling(stamp uint64) TimestampCeiling {
 	lead := c.timestampCeilingHeadroom()
 	return TimestampCeiling{
-		addDurationToTimestamp(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin()),
+		addDurationToTimestamp(stamp, max(lead-c.TimeAheadDueToCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin()),
 	}
 }
 

@@ -49,7 +49,7 @@ func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
 	for _, passed := range []time.Duration{time.Second, 2 * time.Second} {
 		c = open(t, noon.Add(passed), &ceiling)
 		require.InDelta(t, maxCeilingAhead-passed, c.RemainingStartupDelay(), float64(minCeilingRaise))
-		position, _ := c.StampForClockSync(false)
+		position, _ := c.TimestampForClockSync(false)
 		require.LessOrEqual(t, position, vclock.NewStamp(noon.Add(passed)), "the lead does not become the shared time")
 		require.NoError(t, c.RaiseCeilingAboveLastStamp())
 	}
@@ -82,11 +82,11 @@ func TestAStampFarAheadIsRefused(t *testing.T) {
 func TestLeadsDoNotAddUp(t *testing.T) {
 	const lead = 50 * time.Millisecond
 	c := open(t, noon, new(TimestampCeiling))
-	c.ForceAdvance(c.StampAheadOfWallClock(lead))
-	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.StampAheadOfWallClock(lead))
+	c.ForceAdvance(c.TimestampAtWallTimePlus(lead))
+	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.TimestampAtWallTimePlus(lead))
 
 	c.ForceAdvance(vclock.NewStamp(noon.Add(time.Hour)))
-	require.Equal(t, vclock.NewStamp(noon.Add(time.Hour+lead)), c.StampAheadOfWallClock(lead), "the clock was put back")
+	require.Equal(t, vclock.NewStamp(noon.Add(time.Hour+lead)), c.TimestampAtWallTimePlus(lead), "the clock was put back")
 }
 
 func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
@@ -104,7 +104,7 @@ func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
 		for i := range 5 {
 			wall := noon.Add(time.Duration(i) * 300 * time.Millisecond)
 			c := open(t, wall, &ceiling)
-			position, _ := c.StampForClockSync(false)
+			position, _ := c.TimestampForClockSync(false)
 			require.LessOrEqual(t, position, vclock.NewStamp(wall), "a node that %s", name)
 			require.NoError(t, use(c))
 			require.Equal(t, vclock.NewStamp(wall.Add(ceilingAhead)), ceiling.Stamp, "a node that %s", name)

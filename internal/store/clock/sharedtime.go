@@ -56,12 +56,12 @@ func laterOf(a, b time.Time) time.Time {
 // the local wall clock is far from it.
 func (c *Clock) SetMajorityTime(t time.Time) { c.shared.Store(&MajorityTime{t.Round(0), run.Now()}) }
 
-// StampForClockSync returns the timestamp that this node reports when members compare their clocks. Until the node
+// TimestampForClockSync returns the timestamp that this node reports when members compare their clocks. Until the node
 // has synchronized with them, it reports:
 //   - after a restart, the estimated time at which its previous process ended;
 //   - in a newly restored cluster, the upper bound on the original cluster's timestamps;
 //   - otherwise 0.
-func (c *Clock) StampForClockSync(isNodeReady bool) (stamp uint64, isSynchronized bool) {
+func (c *Clock) TimestampForClockSync(isNodeReady bool) (stamp uint64, isSynchronized bool) {
 	switch {
 	case isNodeReady:
 		return c.stamps.Now(), true
@@ -99,10 +99,10 @@ func (c *Clock) physicalTimeAt(monotonicNow, wall time.Time) time.Time {
 	return wall
 }
 
-// clusterOrWallTime returns the wall time, or the time of the majority of the members if that is known and differs
+// wallTimeCorrectedByMajority returns the wall time, or the time of the majority of the members if that is known and differs
 // by more than MaxClockOffset. It ignores this node's last timestamp, which may be ahead of every other node's
 // clock.
-func (c *Clock) clusterOrWallTime(monotonicNow, wall time.Time) time.Time {
+func (c *Clock) wallTimeCorrectedByMajority(monotonicNow, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
 	}
@@ -112,10 +112,10 @@ func (c *Clock) clusterOrWallTime(monotonicNow, wall time.Time) time.Time {
 // CurrentNonzeroTimestamp returns a current timestamp that other nodes will accept, so that they can tell how old a
 // message is. It works even while this node's timestamps are too far ahead, when the method Now returns 0.
 func (c *Clock) CurrentNonzeroTimestamp() uint64 {
-	if stamp := c.Now(); stamp != 0 {
+	if stamp := c.TimestampForMessage(); stamp != 0 {
 		return stamp
 	}
-	return vclock.NewStamp(c.clusterOrWallTime(run.Now(), c.life.Clock()))
+	return vclock.NewStamp(c.wallTimeCorrectedByMajority(run.Now(), c.life.Clock()))
 }
 
 // Age returns how long ago another member issued the timestamp. It subtracts the allowed clock skew, so the result
@@ -133,10 +133,10 @@ func (c *Clock) Age(stamp uint64) time.Duration {
 func (c *Clock) SkewBeyondLimit(stamp uint64) time.Duration {
 	now := run.Now()
 	wall := c.life.WallTimeAt(now)
-	return c.excessSkewAt(stamp, wall, c.physicalTimeAt(now, wall))
+	return c.skewBeyondLimitAt(stamp, wall, c.physicalTimeAt(now, wall))
 }
 
-func (c *Clock) excessSkewAt(stamp uint64, wall, clusterTime time.Time) time.Duration {
+func (c *Clock) skewBeyondLimitAt(stamp uint64, wall, clusterTime time.Time) time.Duration {
 	d := vclock.StampTime(stamp).Sub(laterOf(clusterTime, wall)) - c.life.MaxClockOffset
 	if clusterTime.After(wall) && clusterTime.Sub(wall) > c.life.MaxClockOffset {
 		d -= restartSlack

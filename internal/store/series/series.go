@@ -108,7 +108,7 @@ func List(fsys vfs.FS, dir string, now time.Time) (backups []Backup, next string
 	if backups != nil {
 		number = backups[0].Number + 1
 	}
-	backups = slices.DeleteFunc(backups, func(b Backup) bool { return wasOpenedAsNode(fsys, b.Dir) })
+	backups = slices.DeleteFunc(backups, func(b Backup) bool { return wasBackupUsedAsDataDir(fsys, b.Dir) })
 	for i, b := range backups {
 		backups[i].Metadata = readMetadata(fsys, b.Dir)
 	}
@@ -150,8 +150,8 @@ func ListDirsAwaitingDeletion(fsys vfs.FS, dir string) (all []string, next strin
 	return all, path.Join(dir, fmt.Sprint(discardedPrefix, last+1)), nil
 }
 
-// wasOpenedAsNode reports whether a node has been started with the backup in dir as its data directory.
-func wasOpenedAsNode(fsys vfs.FS, dir string) bool {
+// wasBackupUsedAsDataDir reports whether a node has been started with the backup in dir as its data directory.
+func wasBackupUsedAsDataDir(fsys vfs.FS, dir string) bool {
 	_, err := fsys.Stat(path.Join(dir, "data", "manifest"))
 	return err == nil
 }
@@ -165,10 +165,10 @@ func IsEngineDir(fsys vfs.FS, dir string) bool {
 	})
 }
 
-// BackupExistsUnopened reports whether the backup is still at dir, and no node has used it as a data directory.
-func BackupExistsUnopened(fsys vfs.FS, dir string) bool {
+// BackupExistsAndIsUnused reports whether the backup is still at dir, and no node has used it as a data directory.
+func BackupExistsAndIsUnused(fsys vfs.FS, dir string) bool {
 	_, err := fsys.Stat(dir)
-	return !errors.Is(err, fs.ErrNotExist) && !wasOpenedAsNode(fsys, dir)
+	return !errors.Is(err, fs.ErrNotExist) && !wasBackupUsedAsDataDir(fsys, dir)
 }
 
 // ChooseBackups returns the backups to restore from. Each element of dirs is either one backup or a directory of
@@ -196,7 +196,7 @@ func ChooseBackups(fsys vfs.FS, dirs []string, before time.Time) (chosen []strin
 		early := slices.DeleteFunc(slices.Clone(backups), isTooNew)
 		switch {
 		case len(early) > 0:
-			some, err := newestBackupWithFallback(early)
+			some, err := backupDirsToRestore(early)
 			if err != nil {
 				return nil, err
 			}
@@ -214,24 +214,24 @@ func ChooseBackups(fsys vfs.FS, dirs []string, before time.Time) (chosen []strin
 	return chosen, nil
 }
 
-// newestBackupWithFallback returns the newest backup in a list sorted newest first. If the node was missing data
+// backupDirsToRestore returns the newest backup in a list sorted newest first. If the node was missing data
 // when that backup was made, the newest complete backup is returned too, to fill the gaps.
 //
 // Backups of a single-node cluster are never combined, because they store no tombstone GC horizons. A restore could
 // not tell deleted keys from missing keys, and would bring deleted keys back from the older backup.
-func newestBackupWithFallback(backups []Backup) (dirs []string, err error) {
-	first := backups[0]
-	later := slices.IndexFunc(backups, func(b Backup) bool { return b.Numbering == "" && b.Began.After(first.Began) })
+func backupDirsToRestore(newestFirst []Backup) (dirs []string, err error) {
+	first := newestFirst[0]
+	later := slices.IndexFunc(newestFirst, func(b Backup) bool { return b.Numbering == "" && b.Began.After(first.Began) })
 	if first.Numbering == "" && later >= 0 {
 		return nil, errs.Invalidf("%s has the higher number and %s the later time, "+
 			"so a clock was set back or the numbers began again; name the one to use in the place of %s",
-			first.Dir, backups[later].Dir, path.Dir(first.Dir))
+			first.Dir, newestFirst[later].Dir, path.Dir(first.Dir))
 	}
-	complete := slices.IndexFunc(backups, Backup.IsComplete)
+	complete := slices.IndexFunc(newestFirst, Backup.IsComplete)
 	if complete <= 0 {
 		return []string{first.Dir}, nil
 	}
-	older := backups[complete]
+	older := newestFirst[complete]
 	bothHaveHorizons := len(first.Members) > 1 && len(older.Members) > 1
 	if bothHaveHorizons && older.ClusterID == first.ClusterID {
 		return []string{first.Dir, older.Dir}, nil

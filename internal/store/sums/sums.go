@@ -95,9 +95,9 @@ func Decode(b []byte) Sum {
 // maxBuckets limits the number of time buckets per partition.
 const maxBuckets = 8
 
-// TimeBuckets holds the checksums of one partition, bucketed by timestamp in ascending order. All calls must pass
+// ChecksumsByTime holds the checksums of one partition, bucketed by timestamp in ascending order. All calls must pass
 // the same bucket width. If buckets pile up because tombstone GC stalls, the oldest are merged.
-type TimeBuckets []timeBucket
+type ChecksumsByTime []timeBucket
 
 // A timeBucket holds the checksum of the records with timestamps from low to high.
 type timeBucket struct {
@@ -107,7 +107,7 @@ type timeBucket struct {
 
 // add merges x into the bucket for its time range, and creates that bucket if necessary. If the list is full, two
 // old buckets are merged to make room. x must not cross a multiple of bucketWidth.
-func (s *TimeBuckets) add(x timeBucket, bucketWidth, compareUpTo uint64) {
+func (s *ChecksumsByTime) add(x timeBucket, bucketWidth, compareUpTo uint64) {
 	first := x.low - x.low%bucketWidth
 	i := len(*s)
 	for i > 0 && (*s)[i-1].high >= first {
@@ -131,7 +131,7 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 
 // mergeOldest frees a slot by merging the two oldest adjacent buckets. It never merges across the timestamp
 // compareUpTo, because replicas are going to compare their checksums up to that time.
-func (s *TimeBuckets) mergeOldest(bucketWidth, compareUpTo uint64) {
+func (s *ChecksumsByTime) mergeOldest(bucketWidth, compareUpTo uint64) {
 	i := 0
 	for (*s)[i].low/bucketWidth <= compareUpTo/bucketWidth && compareUpTo/bucketWidth <= (*s)[i+1].high/bucketWidth {
 		// Try the next pair, because merging this one could mix records from before and after compareUpTo. At most
@@ -144,7 +144,7 @@ func (s *TimeBuckets) mergeOldest(bucketWidth, compareUpTo uint64) {
 // SumBetween returns the checksum of the records with timestamps in (horizon, upTo], plus any records that share a
 // bucket with them. The extra records are safe: replicas that agree on the larger set also agree on the requested
 // range.
-func (s TimeBuckets) SumBetween(horizon, upTo, bucketWidth uint64) (sum Sum) {
+func (s ChecksumsByTime) SumBetween(horizon, upTo, bucketWidth uint64) (sum Sum) {
 	for _, x := range s {
 		if x.high > horizon && x.low/bucketWidth <= upTo/bucketWidth {
 			sum = sum.Plus(x.sum)
@@ -154,7 +154,7 @@ func (s TimeBuckets) SumBetween(horizon, upTo, bucketWidth uint64) (sum Sum) {
 }
 
 // DropUpTo removes the buckets that lie entirely at or below horizon.
-func (s *TimeBuckets) DropUpTo(horizon uint64) {
+func (s *ChecksumsByTime) DropUpTo(horizon uint64) {
 	*s = slices.DeleteFunc(*s, func(x timeBucket) bool { return x.high <= horizon })
 	if len(*s) == 0 {
 		*s = nil
@@ -182,13 +182,13 @@ type ChecksumTable struct {
 	// newest holds each partition's most recently updated time bucket, so that most writes touch only this array.
 	// An entry moves to the partition's list in buckets when a record from another time range replaces it.
 	newest  []timeBucket
-	buckets []TimeBuckets
+	buckets []ChecksumsByTime
 }
 
 // NewChecksumTable returns an empty table in which each time bucket spans bucketWidth timestamp units.
 func NewChecksumTable(partitions int, bucketWidth uint64, horizon func(partition int) replica.Horizon) *ChecksumTable {
 	return &ChecksumTable{
-		width: bucketWidth, horizon: horizon, newest: make([]timeBucket, partitions), buckets: make([]TimeBuckets, partitions),
+		width: bucketWidth, horizon: horizon, newest: make([]timeBucket, partitions), buckets: make([]ChecksumsByTime, partitions),
 	}
 }
 
@@ -201,7 +201,7 @@ func (t *ChecksumTable) Add(records []RecordSum) {
 }
 
 // Buckets returns a partition's checksums, after flushing any buffered updates.
-func (t *ChecksumTable) Buckets(partition int) *TimeBuckets {
+func (t *ChecksumTable) Buckets(partition int) *ChecksumsByTime {
 	t.flushBuffer()
 	t.flushNewestBucket(partition)
 	return &t.buckets[partition]

@@ -39,7 +39,7 @@ func (t *Throttle) currentLoad() pace.NodeLoad {
 	load.SpareLogRate = t.mu.state.Rate(now)
 	load.CallerWriteRate = t.mu.writeRate
 	load.HasPriorityWork = t.mu.debts.HasPriorityWork(now)
-	load.Cooldown = t.mu.debts.Cooldown(now)
+	load.Cooldown = t.mu.debts.CooldownAfterTransfer(now)
 	return load
 }
 

@@ -31,7 +31,7 @@ type Throttle struct {
 	mu    struct {
 		sync.Mutex
 		state      replica.Throttle
-		debts      pace.BacklogAges
+		debts      pace.JobActivityTracker
 		countReads func() uint64
 
 		sampledAt time.Time

@@ -281,9 +281,9 @@ func TestStampsInside(t *testing.T) {
 	for _, d := range []time.Duration{-time.Hour, time.Hour} {
 		rec := replica.FromSet(vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: dot(d)}))
 		require.True(t, rec.Causal)
-		require.Equal(t, d > 0, probe.ObserveTimestamps(db, rec) != nil)
+		require.Equal(t, d > 0, probe.AdvanceClockFromRecord(db, rec) != nil)
 		rec.Dot = dot(-time.Hour)
-		require.Equal(t, d > 0, probe.ObserveTimestamps(db, rec) != nil)
+		require.Equal(t, d > 0, probe.AdvanceClockFromRecord(db, rec) != nil)
 	}
-	require.NoError(t, probe.ObserveTimestamps(db, replica.Record{Dot: dot(-time.Hour), Causal: true, Value: []byte("damaged")}), "found out elsewhere")
+	require.NoError(t, probe.AdvanceClockFromRecord(db, replica.Record{Dot: dot(-time.Hour), Causal: true, Value: []byte("damaged")}), "found out elsewhere")
 }

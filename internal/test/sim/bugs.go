@@ -82,7 +82,7 @@ func RequireBugsDetected(t *testing.T, bugs []InjectedBug) {
 func (b *InjectedBug) runWithBug(t *testing.T, seed uint64) (found []check.Violation, checkFailed bool) {
 	var failed atomic.Bool
 	if b.Check != "" {
-		defer invariants.StartGhostState()()
+		defer invariants.StartRecordingFacts()()
 		defer invariants.ObserveViolations(func(v invariants.Violation) {
 			if v.Rule == b.Check {
 				failed.Store(true)

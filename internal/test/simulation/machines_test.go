@@ -34,7 +34,7 @@ func TestSimMachines(t *testing.T) {
 		d := &day{dice: dice{rand.New(rand.NewPCG(seed, 0))}, done: done}
 		d.plan = drawPlan(d.dice)
 		t.Log(d.plan)
-		defer invariants.StartGhostState()()
+		defer invariants.StartRecordingFacts()()
 		simtest.Run(t, seed, d.options(), func(c *kvtest.Cluster) {
 			d.Cluster = c
 			d.play()

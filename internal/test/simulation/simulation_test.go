@@ -111,7 +111,7 @@ func simulate(t *testing.T, seed uint64, draw func(dice) world, end func(*sim)) 
 	s := &sim{dice: dice{rand.New(rand.NewPCG(seed, 0))}, slots: map[kind][]*key{}}
 	s.world = draw(s.dice)
 	defer worst.Enable(s.pushed...)()
-	defer invariants.StartGhostState()()
+	defer invariants.StartRecordingFacts()()
 	kvtest.Run(t, seed, s.options(), func(c *kvtest.Cluster) {
 		s.Cluster, s.epoch = c, time.Now().Add(-c.Now())
 		s.awaitWhole()

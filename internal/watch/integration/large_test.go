@@ -106,7 +106,7 @@ func TestFirstStateFromSlowDisks(t *testing.T) {
 		c.Settle()
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.FillIncompressible(n.DB(), now, 17_000, 1000))
+			require.NoError(c.T, probe.FillEngineWithRandomValues(n.DB(), now, 17_000, 1000))
 		}
 		sim.Flush(c, 0, 1, 2)
 		slow.Store(true)

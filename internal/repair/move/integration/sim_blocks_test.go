@@ -28,7 +28,7 @@ func fillBulk(c *kvtest.Cluster, deleted int) {
 	time.Sleep(time.Second)
 	now := time.Now()
 	for _, n := range c.Nodes()[:3] {
-		require.NoError(c.T, probe.FillIncompressible(n.DB(), now, bulkKeys, bulkValue))
+		require.NoError(c.T, probe.FillEngineWithRandomValues(n.DB(), now, bulkKeys, bulkValue))
 		require.NoError(c.T, probe.Compact(n.DB()))
 	}
 	for i := range deleted {

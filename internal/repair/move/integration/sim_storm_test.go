@@ -51,7 +51,7 @@ type operator struct {
 
 // changingCluster counts in done what happened.
 func changingCluster(t *testing.T, seed uint64, done map[string]int) (found []check.Violation) {
-	defer invariants.StartGhostState()() // The checks of horizons and moves then look across nodes.
+	defer invariants.StartRecordingFacts()() // The checks of horizons and moves then look across nodes.
 	var epochs chain
 	destroys, nodes := seed%2 == 0, 1+int(seed/2%4)
 	if destroys {

@@ -154,9 +154,9 @@ func DecodeIdentity(b []byte) (id string, uid uint64, epochs int, err error) {
 	return k.ID, k.UID, len(k.Chain), err
 }
 
-// FillIncompressible is like FillEngine, but writes incompressible values with timestamps just before now. Every
+// FillEngineWithRandomValues is like FillEngine, but writes incompressible values with timestamps just before now. Every
 // node gets the same values.
-func FillIncompressible(db *kvstore.DB, now time.Time, n, size int) error {
+func FillEngineWithRandomValues(db *kvstore.DB, now time.Time, n, size int) error {
 	defer invalidateChecksums(db)
 	noise := rand.NewChaCha8([32]byte{})
 	for i := range n {

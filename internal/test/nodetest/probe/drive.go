@@ -30,8 +30,8 @@ func BlockWritesAsDuringJoin(db *kvstore.DB) (unblock func()) {
 	return Store(db).JoinFence.UnblockRequests
 }
 
-// ObserveTimestamps passes the timestamps of r to the node's clock, as if r had come from another node.
-func ObserveTimestamps(db *kvstore.DB, r replica.Record) error {
+// AdvanceClockFromRecord passes the timestamps of r to the node's clock, as if r had come from another node.
+func AdvanceClockFromRecord(db *kvstore.DB, r replica.Record) error {
 	return Store(db).Clock.ObserveRecord(&r)
 }
 
@@ -44,7 +44,7 @@ func IssueTimestamp(db *kvstore.DB) {
 
 // SimulateMissedWrite makes the node keep a hint for key, as if the given owner had missed a write.
 func SimulateMissedWrite(db *kvstore.DB, key string, owner uint64) {
-	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.Now(), Actor: 1}, Value: []byte("v")}
+	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.TimestampForMessage(), Actor: 1}, Value: []byte("v")}
 	(*nestedFieldPointer[*hints.Hints](db, "hints")).StoreHintLocally(replica.KeyRecord{Key: []byte(key), Record: rec}, []uint64{owner})
 }
 
@@ -77,7 +77,7 @@ func RunSingleNodeTombstoneGCRound(db *kvstore.DB) (statuses []replica.Status) {
 // RunTombstoneGCRounds immediately runs the tombstone GC rounds that the node coordinates, and returns their errors.
 func RunTombstoneGCRounds(db *kvstore.DB) (failed []error) {
 	v := Cluster(db).View()
-	for _, g := range repairOf(db).ReplicaSetsToCoordinate(v) {
+	for _, g := range repairOf(db).ReplicaSetsToRunGCFor(v) {
 		failed = append(failed, repairOf(db).RunGCRound(v, g))
 	}
 	return failed
@@ -125,9 +125,9 @@ func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, peerErr er
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
 }
 
-// PrepareEpochRollback saves the node's current cluster configuration (epoch). Calling rollBack later returns the
+// SaveEpochForRollback saves the node's current cluster configuration (epoch). Calling rollBack later returns the
 // node to that epoch, as if it had missed all later changes. Calling catchUp undoes the rollback.
-func PrepareEpochRollback(db *kvstore.DB) (rollBack func() (catchUp func())) {
+func SaveEpochForRollback(db *kvstore.DB) (rollBack func() (catchUp func())) {
 	view := nestedFieldPointer[atomic.Pointer[cluster.View]](Cluster(db), "view")
 	place := nestedFieldPointer[atomic.Pointer[store.Place]](Store(db), "place")
 	remembered := *view.Load()
