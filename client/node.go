@@ -97,7 +97,7 @@ func requestWithNodeIDs(op wire.Op, nodes []string) wire.Request {
 	return q
 }
 
-// prepareCall prepares a call to the node and returns the connection to use. If the node is not connected, beginTask
+// prepareCall prepares a call to the node and returns the connection to use. If the node is not connected, prepareCall
 // waits long enough for one more connection attempt.
 func (n Node) prepareCall(ctx context.Context) (t task, r *route, err error) {
 	if t, err = n.c.beginTask(ctx, "", "", coord.Default); err != nil {

@@ -12,7 +12,7 @@
 //	DataLossTracker            data that may be missing locally                   damage.go, staledir.go
 //	PartitionMoves             gaining and dropping partitions                    moves.go
 //	                           test-only checks of tombstone GC and moves         horizons_checks.go, moves_checks.go
-//	HintEntry                hints stored for other owners                      outbox.go
+//	HintEntry                  hints stored for other owners                      outbox.go
 //	LocalNode, SystemKeys      the node's identity and metadata                   identity.go, keys.go
 //	MembershipConflict         setting old data aside to rejoin as an empty node  rejoin.go
 //	Checkpoint                 backups and their metadata                         backup.go, backup_series.go

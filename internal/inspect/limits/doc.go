@@ -1,7 +1,7 @@
 // Package limits detects when a node is running out of memory, file descriptors or disk space.
 //
 //	Monitor       polls periodically and logs changes           monitor.go
-//	ResourceMeter  the measurements, with advice for operators   gauges.go, memory.go
+//	ResourceMeter the measurements, with advice for operators   gauges.go, memory.go
 //
 // Rules:
 //   - The package only observes. The node's behavior never depends on its results.
