@@ -114,18 +114,14 @@ func TestTheIndexHasEveryPage(t *testing.T) {
 
 // TestRecipesAreTestedCode wants each block of the page in code that has tests, and each function of that code on the page.
 func TestRecipesAreTestedCode(t *testing.T) {
-	const shop, sessions = "examples/shop/shop.go", "contrib/resp/libraries/sessions/"
-	page, sources := texts(t, ".md")["docs/recipes.md"], texts(t, ".go")
-	if sources[sessions+"doc.go"] == "" {
-		t.Skip("a downloaded module lacks those that are nested in it")
-	}
-	code := sources[shop] + sources[sessions+"token.go"] + sources[sessions+"scs.go"] + sources[sessions+"gorilla.go"]
+	const shop = "examples/shop/shop.go"
+	page, code := texts(t, ".md")["docs/recipes.md"], texts(t, ".go")[shop]
 	blocks := codeBlock.FindAllStringSubmatch(page, -1)
 	require.NotEmpty(t, blocks)
 	for _, block := range blocks {
 		for paragraph := range strings.SplitSeq(block[2], "\n\n") {
 			if !strings.Contains(code, paragraph) {
-				t.Errorf("neither %s nor %s has this part of docs/recipes.md:\n%s", shop, sessions, paragraph)
+				t.Errorf("%s lacks this part of docs/recipes.md:\n%s", shop, paragraph)
 			}
 		}
 	}
