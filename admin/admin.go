@@ -58,7 +58,17 @@ type Options struct {
 	// See RuntimeMetrics and CertificateExpiry.
 	Metrics func() []Metric
 	// ConsoleModule is the path of a JavaScript module that adds a custom panel to the console. You must serve it
-	// from the same origin. docs/monitoring.md describes its interface.
+	// from the same origin. The console calls the module's default export once, and the module fills a panel below
+	// the headline:
+	//
+	//	export default function ({ panel, h, onState }) {
+	//	  const line = h("p");
+	//	  panel.append(h("h2", null, "Shop"), line);
+	//	  onState((state) => (line.textContent = `About ${state.status.EstimatedKeys} keys`));
+	//	}
+	//
+	// h(tag, attributes, ...children) makes an element, and state.status is the JSON of /status. The other fields of
+	// state, and the paths below /console/api/, may change with any version.
 	ConsoleModule string
 }
 
