@@ -94,7 +94,7 @@ func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
 	case len(away) > 0:
 		return []finding{{severityWarning, silence + "; the cluster is available.", bringBack}}
 	case advice != "":
-		return []finding{{severityWarning, "The cluster needs your help.", advice}}
+		return []finding{{severityWarning, "The cluster needs attention.", advice}}
 	}
 	return nil
 }
@@ -108,7 +108,7 @@ func diagnoseMembers(members []memberView) (all []finding) {
 	if slow := selectMembers(members, func(m *memberView) bool { return m.SlowDisk && !m.RefusesWrites }); len(slow) > 0 {
 		all = append(all, finding{severityWarning,
 			slow.formatSentence("is slow: its writes wait for its disk.", "are slow: their writes wait for their disks."),
-			"Look for other work on that disk, or for a failing one. Calls at quorum do not wait for one slow owner."})
+			"Check whether that disk is overloaded or failing. Calls at quorum do not wait for one slow owner."})
 	}
 	if slow := selectMembers(members, func(m *memberView) bool { return m.SlowAnswers }); len(slow) > 0 {
 		all = append(all, finding{severityWarning,
@@ -116,7 +116,7 @@ func diagnoseMembers(members []memberView) (all []finding) {
 			"Check the CPU and memory of that machine, and the network to it."})
 	}
 	if short := selectMembers(members, func(m *memberView) bool { return m.ShortOfDisk }); len(short) > 0 {
-		all = append(all, finding{severityWarning, short.formatSentence("is running out of disk.", "are running out of disk."),
+		all = append(all, finding{severityWarning, short.formatSentence("is running out of disk space.", "are running out of disk space."),
 			"Enlarge the volume, delete keys, or add members. A full member refuses writes."})
 	}
 	return all
@@ -147,7 +147,7 @@ func diagnoseArchive(a *kvstore.ArchiveStatus) []finding {
 	case a.Behind > archiveLagWarningThreshold:
 		return []finding{{severityWarning, fmt.Sprintf("The archive is %v behind.", a.Behind.Round(time.Second)), remedy}}
 	case a.Fault != "":
-		return []finding{{severityWarning, "The archive needs your help.", remedy}}
+		return []finding{{severityWarning, "The archive needs attention.", remedy}}
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func diagnoseDataMovement(s *kvstore.Status, members []memberView) []finding {
 		return []finding{{severityWarning, "A membership change is blocked.", toSentence(s.Change.Waiting)}}
 	case s.Change != nil:
 		return []finding{{severityTransient, "The cluster is rebalancing: data is moving to its new owners.",
-			"There is nothing to do. The cluster stays available."}}
+			"No action is needed. The cluster stays available."}}
 	case len(behind) > 0:
 		return []finding{{severityTransient,
 			behind.formatSentence("is catching up on missed writes.", "are catching up on missed writes."),

@@ -50,7 +50,7 @@ func eventFromRecord(line slog.Record) logEvent {
 	}
 	switch {
 	case line.Message == "kvstore: new epoch":
-		e.Summary = "The members have agreed on who owns what."
+		e.Summary = "The members have agreed on the membership and the partition owners."
 	case line.Level >= slog.LevelError:
 		e.Severity = severityError
 		e.Remedy = remedyFor(line.Message)

@@ -161,8 +161,8 @@ async function wellAndIll(t) {
     let writes = 0;
     const writing = setInterval(() => tell("put", "cart", `scone ${++writes}`), 200); // faster than n3 can follow
     try {
-      await sees(page, "#journey .summary", /n3 (is|are) behind|n3 and n\d are behind/);
-      await sees(page, ".copies [data-node=n3]", /behind.*Behind since .*\d\d:/);
+      await sees(page, "#journey .summary", /n3 has a stale replica|n3( and n\d)? have stale replicas/);
+      await sees(page, ".copies [data-node=n3]", /stale.*Stale since .*\d\d:/);
       await sees(page, ".changes li", "scone");
     } finally {
       clearInterval(writing);
@@ -173,7 +173,7 @@ async function wellAndIll(t) {
 
   await t.test("a page whose node is gone says so", async () => {
     await stop();
-    await sees(page, "#verdict", /n1 does not answer this page.*What you see below is from/);
+    await sees(page, "#verdict", /n1 is not responding.*What you see below is from/);
   });
 }
 

@@ -31,7 +31,7 @@ export function summary(copies) {
   const behind = copies.filter((c) => c.behindSince);
   const silence = silent.length > 0 ? ` ${names(silent)} could not be read.` : "";
   if (answered.length === 0) return "No replica of this key could be read.";
-  if (behind.length > 0) return `${names(behind)} ${behind.length > 1 ? "are" : "is"} behind.${silence}`;
+  if (behind.length > 0) return `${names(behind)} ${behind.length > 1 ? "have stale replicas" : "has a stale replica"}.${silence}`;
   const { state, item } = answered[0];
   const who = answered.length === 1 ? `${answered[0].node} says that` : `${silent.length > 0 ? names(answered) : `All ${answered.length} owners`} agree:`;
   const what = item.siblings && !item.kind ? `has ${item.siblings.length} values that were written concurrently`
@@ -51,8 +51,8 @@ function standing(c, now) {
   if (c.error) return h("p", { class: "standing" }, `${c.error}. ${waits}`);
   if (!c.behindSince) return waits && h("p", { class: "standing" }, waits);
   return h("p", { class: "standing" },
-    h("b", null, `Behind since ${time(c.behindSince)}`), `, ${duration(Math.max(now - c.behindSince, 1) / 1000)} or longer. `,
-    waits || "It catches up by itself, and sooner with kvctl repair.");
+    h("b", null, `Stale since ${time(c.behindSince)}`), `, ${duration(Math.max(now - c.behindSince, 1) / 1000)} or longer. `,
+    waits || "It catches up automatically, or sooner with kvctl repair.");
 }
 
 /** @param {Copy} c */
@@ -87,7 +87,7 @@ function facts({ item, clock }) {
  */
 export function cards(copies, now) {
   return h("ol", { class: "copies", "aria-label": "Owners" }, copies.map((c) => {
-    const [tone, word] = c.error ? ["bad", c.state] : c.behindSince ? ["warn", "behind"] : ["good", "up to date"];
+    const [tone, word] = c.error ? ["bad", c.state] : c.behindSince ? ["warn", "stale"] : ["good", "up to date"];
     return h("li", { "data-node": c.node, "data-tone": tone },
       h("div", { class: "head" }, h("h3", null, h("span", { class: `dot ${colourOf(c.node)}` }), c.node), h("span", { class: `badge ${tone}` }, word)),
       holding(c), facts(c), standing(c, now));

@@ -49,7 +49,7 @@ function drawJourney({ place, copies, time: now }) {
   }
   const copy = newest(copies);
   if (copy && copy.item.version !== changes[0]?.copy.item.version) changes = [{ time: now, copy }, ...changes.slice(0, keptChanges - 1)];
-  const note = h("p", { class: "note muted" }, "This view triggers no read repair. The clock lists each writer's latest write that the replica has seen.");
+  const note = h("p", { class: "note muted" }, "This view triggers no read repair. The vector clock lists each writer's latest write that the replica has seen.");
   draw(summary(copies), place, cards(copies, now), note, changes.length > 1 && h("div", { class: "changes" },
     h("h3", null, "Changes that this page has seen"),
     h("ol", null, changes.map(({ time: seen, copy: { item, state } }) => h("li", null,
@@ -96,7 +96,7 @@ async function read() {
     return () => drawListing(listing);
   }
   return () => draw(refused, undefined, h("p", { class: "empty" }, showsKeys
-    ? "Type a key to see where it lives, what each owner holds, and who is behind. Or browse a prefix, a group, or all keys."
+    ? "Type a key to see where it lives, what each owner holds, and which replicas are stale. Or browse a prefix, a group, or all keys."
     : "Type a key to see its place on the ring, and its owners."));
 }
 
@@ -112,7 +112,7 @@ async function refresh() {
     if (!(error instanceof Refusal)) throw error;
     if (question !== asked) return;
     if ((error.status === 401 || error.status === 403) && showsKeys && !refused) {
-      refused = error.status === 401 ? "Enter a token that may read keys and values." : `Keys and values are refused: ${error.message}.`;
+      refused = error.status === 401 ? "Enter a token that may read keys and values." : `Access to keys and values was denied: ${error.message}.`;
       unlock.hidden = false;
       await refresh();
     } else {

@@ -85,7 +85,7 @@ function showRefusal({ status, message }) {
   const since = latest ? ` What you see below is from ${time(latest.time)}.` : "";
   showFindings([{
     tone: "bad",
-    says: status === 0 ? `${latest?.status.NodeID ?? "The node"} does not answer this page.` : `The node cannot report its status: ${message}.`,
+    says: status === 0 ? `${latest?.status.NodeID ?? "The node"} is not responding.` : `The node cannot report its status: ${message}.`,
     remedy: `The cluster may be healthy: open the console of another member. This page keeps trying.${since}`,
   }], latest?.status.Cluster);
 }

@@ -26,7 +26,7 @@ const columns = [
   { title: "Round trip", means: "How long it takes to answer this node", cell: (m) => duration(m.load && !m.Self ? m.load.RoundTrip / 1e9 : NaN), stands: (m) => m.slowAnswers },
   { title: "Disk free", means: "The free space on its volume", cell: (m) => (m.load && m.load.FreeBytes >= 0 ? bytes(m.load.FreeBytes) : none), stands: (m) => m.shortOfDisk },
   { title: "Missing partitions", means: "Partitions whose data it has not received yet", cell: (m) => (m.Silent ? none : count(m.Lacking)), stands: (m) => !m.Silent && m.Lacking > 0 },
-  { title: "Hints", means: "Writes that this node keeps for it", cell: (m) => count(m.Kept.Hints), stands: (m) => m.Kept.Hints > 0 },
+  { title: "Hints", means: "Writes that this node keeps for it (hinted handoff)", cell: (m) => count(m.Kept.Hints), stands: (m) => m.Kept.Hints > 0 },
   { title: "Safe to stop", means: "Whether all keys keep their quorum without it", cell: safety, stands: (m) => !m.SafeToStop },
 ];
 
@@ -62,7 +62,7 @@ function draw() {
   shown.sort((a, b) => rank(a) - rank(b) || byName.compare(a.ID, b.ID));
   show(find("#members tbody"), shown.map(row));
   show(find("#members .note"),
-    !search.hidden && `${words ? `${shown.length} of ` : ""}${members.length} members, the worst first. `,
+    !search.hidden && `${words ? `${shown.length} of ` : ""}${members.length} members, least healthy first. `,
     "Hints are writes that this node keeps for a member that missed them (hinted handoff).");
 }
 
