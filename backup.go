@@ -65,7 +65,7 @@ func (db *DB) runBackup(ctx context.Context, dir string, write func(context.Cont
 	}
 	return db.runUntilClose(ctx, func(ctx context.Context) error {
 		if _, ok := db.opts.FS.(privateMemFS); ok {
-			return errs.Invalidf("this node keeps all in memory, and so would its copy; {give Open a directory, or Options.FS|start it with --dir}")
+			return errs.Invalidf("this node keeps all data in memory, and so would its backup; {give Open a directory, or Options.FS|start it with --dir}")
 		}
 		note := db.backupMetadata(ctx)
 		if err := write(ctx, note); err != nil {

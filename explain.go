@@ -163,7 +163,7 @@ func timestampToTime(stamp uint64) time.Time {
 // String formats the explanation as a table.
 func (e Explanation) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s: token %016x, partition %d, epoch %d\n", QuoteKey(e.Key), e.Token, e.Partition, e.Epoch)
+	fmt.Fprintf(&b, "%s: hash %016x, partition %d, epoch %d\n", QuoteKey(e.Key), e.Token, e.Partition, e.Epoch)
 	for _, r := range e.Replicas {
 		fmt.Fprintf(&b, "  %-20s %-10s %v", r.Node, r.State, r.Version)
 		if r.Bytes > 0 {
@@ -181,7 +181,7 @@ func (e Explanation) String() string {
 		b.WriteByte('\n')
 	}
 	for _, m := range e.Silent {
-		fmt.Fprintf(&b, "  %s does not tell what it keeps: %v\n", m.Node, m.Err)
+		fmt.Fprintf(&b, "  %s did not report its hints and pending repairs: %v\n", m.Node, m.Err)
 	}
 	if !e.Horizon.IsZero() {
 		fmt.Fprintf(&b, "  horizon %v, promised %v\n", e.Horizon.UTC().Format(time.RFC3339), e.Promised.UTC().Format(time.RFC3339))

@@ -100,9 +100,9 @@ func (c *archiveConfig) addFlags(f *pflag.FlagSet) {
 	addDurationFlag(f, &c.archive.Keep, "archive-keep", 0, "the retention period for point-in-time recovery (default 168h)")
 	addDurationFlag(f, &c.archive.Every, "archive-every", 0, "the time between uploads (default 1s)")
 	f.StringVar(&c.from, "restore-from", "",
-		"give a new cluster the data of the archive at this `URL`, or of the backups in this directory")
+		"restore a new cluster from the archive at this `URL`, or from the backups in this directory")
 	f.Var(newFlagWithParser(&c.restore.At, "time", settings.ParseTime), "at",
-		"with --restore-from: the time to restore, such as 2026-01-02T09:00:00Z (default the latest)")
+		"with --restore-from: the point in time to restore, such as 2026-01-02T09:00:00Z (default the latest)")
 	f.BoolVar(&c.restore.IfArchived, "if-archived", false, "with --restore-from: start empty if there is nothing to restore")
 	f.BoolVar(&c.restore.AllowPartial, "allow-partial", false,
 		"with --restore-from: restore what is left, even if some writes are known to be missing")

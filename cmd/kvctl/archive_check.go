@@ -39,7 +39,7 @@ func checkArchive(ctx context.Context, out *output, access *archiveFlags, url st
 	result := jsonObject{"restorable_from": found.RestorableFrom, "restorable_until": found.RestorableUntil,
 		"gaps": gaps, "clusters": nonNilSlice(found.Clusters), "objects": found.Objects, "bytes": found.Bytes}
 	damaged := errors.Is(err, kvstore.ErrCorrupt)
-	advice := "if the cluster still runs, move any damaged object away, and the nodes make up for it"
+	advice := "if the cluster still runs, move any damaged objects away, and the nodes upload their data again"
 	if cluster != nil && (err == nil || damaged) {
 		// Compare even if the archive has a corrupt object. Such an object stays until it is pruned, but the latest
 		// state may still be restorable.

@@ -47,7 +47,7 @@ func parseBand(text string) (autoscale.Band, error) {
 	low, badLow := settings.ParseFloat(first)
 	high, badHigh := settings.ParseFloat(second)
 	if badLow != nil || badHigh != nil {
-		return autoscale.Band{}, fmt.Errorf("%q is not a low and a high mark, such as 0.25:0.6", text)
+		return autoscale.Band{}, fmt.Errorf("%q is not a low and a high threshold, such as 0.25:0.6", text)
 	}
 	return autoscale.Band{Low: low, High: high}, nil
 }

@@ -102,25 +102,25 @@ func checkpointCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "checkpoint DIR", Aliases: []string{"backup"}, Args: argCountBetween(1, 1),
 		Short: "Take a snapshot backup of one or all running nodes (alias: backup)",
-		Long: `Copy a running node's data to a new directory on its machine.
+		Long: `Back up a running node's data to a new directory on its machine.
 
 A checkpoint shares its tables with the node by hard links. Called as 'backup'
 it shares nothing. Each member holds only its own partitions: with --all each
-writes DIR/ID on its own machine. That fails if a member is down or lacks data,
-but copies the others. 'kvctl check' verifies the backups.
+writes DIR/ID on its own machine. That fails if a member is down or missing data,
+but backs up the others. 'kvctl check' verifies the backups.
 
 'backup --keep 7' is incremental. Give it the same DIR each time: it adds a
 subdirectory that shares unchanged tables with the one before by hard links,
 and, if the whole run has succeeded, removes all but the newest 7. Each can be
 restored by itself.`,
-		Example: `  kvctl checkpoint copy
+		Example: `  kvctl checkpoint snapshot
   kvctl backup backup-n2 --node n2
   kvctl backup --all tonight
   kvctl backup --all --keep 7 nightly`,
 	}
 	id := addNodeFlag(cmd)
-	cmd.Flags().BoolVar(&all, "all", false, "copy every member; implies --strict")
-	cmd.Flags().BoolVar(&strict, "strict", false, "fail if the node still lacks data after --timeout (default: warn)")
+	cmd.Flags().BoolVar(&all, "all", false, "back up every member; implies --strict")
+	cmd.Flags().BoolVar(&strict, "strict", false, "fail if the node is still missing data after --timeout (default: warn)")
 	cmd.Flags().IntVar(&keep, "keep", 0, "make an incremental backup, and keep this `number` of them in DIR")
 	cmd.MarkFlagsMutuallyExclusive("all", "node")
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) (err error) {
@@ -163,7 +163,7 @@ restored by itself.`,
 		}
 		missing := describeMissingData(s)
 		if missing == "" && slices.ContainsFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.Self && m.Partitions == 0 }) {
-			missing = s.NodeID + " owns no partitions, so its copy holds no keys; copy the cluster with --all"
+			missing = s.NodeID + " owns no partitions, so its backup holds no keys; back up the cluster with --all"
 		}
 		if missing == "" || !strict {
 			w.pruneOldBackups(ctx, node)
@@ -206,13 +206,13 @@ func describeMissingData(s kvstore.Status) string {
 	i := slices.IndexFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.Self })
 	switch {
 	case i < 0:
-		return fmt.Sprintf("%s is no member, so its copy holds nothing of use; copy it again when it has joined", s.NodeID)
+		return fmt.Sprintf("%s is not a member, so its backup is unusable; back it up again when it has joined", s.NodeID)
 	case !s.Ready:
-		return fmt.Sprintf("%s is not ready, so it cannot tell what its copy lacks; its log says what it waits for", s.NodeID)
+		return fmt.Sprintf("%s is not ready, so its backup may be incomplete; its log says what it waits for", s.NodeID)
 	case s.Members[i].Lacking > 0:
 		m := s.Members[i]
-		return fmt.Sprintf("%s lacks data of %d of its %d partitions, and so does its copy; "+
-			"copy it again when 'kvctl status' shows it lacking 0", m.ID, m.Lacking, max(m.Lacking, m.Partitions))
+		return fmt.Sprintf("%s is missing data in %d of its %d partitions, and so is its backup; "+
+			"back it up again when its 'lacking' column in 'kvctl status' is 0", m.ID, m.Lacking, max(m.Lacking, m.Partitions))
 	}
 	return ""
 }
@@ -236,7 +236,7 @@ func backUpAllMembers(ctx context.Context, out *output, r *remote, write backupF
 			made[i] = w
 			switch missing := describeMissingData(s); {
 			case w.Dir == "":
-				failed[i] = fmt.Errorf("%s was not copied: %w", m.ID, err)
+				failed[i] = fmt.Errorf("%s was not backed up: %w", m.ID, err)
 			case err != nil:
 				failed[i] = fmt.Errorf("%s: %w", m.ID, err)
 			case missing != "":
@@ -269,8 +269,8 @@ func backUpAllMembers(ctx context.Context, out *output, r *remote, write backupF
 		if slices.ContainsFunc(made, func(w backupResult) bool { return w.keep > 0 }) {
 			where = ""
 		}
-		err = fmt.Errorf("not every member has a complete copy:\n%w\ntake another backup%s when that is fixed; "+
-			"'kvctl check' tells whether these copies are enough", err, where)
+		err = fmt.Errorf("not every member has a complete backup:\n%w\ntake another backup%s when that is fixed; "+
+			"'kvctl check' reports whether these backups are enough", err, where)
 	}
 	return cmp.Or(err, out.printResult(jsonObject{"dir": dir, "copies": copies, "complete": err == nil}, strings.Join(lines, "\n")))
 }
@@ -280,7 +280,7 @@ func checkOwnersUnchanged(ctx context.Context, r *remote, before kvstore.Status)
 	after, err := r.Node("").Status(ctx)
 	same := func(a, b kvstore.MemberStatus) bool { return a.ID == b.ID && a.Partitions == b.Partitions }
 	if err == nil && !slices.EqualFunc(before.Members, after.Members, same) {
-		return exitf(exitRetry, "the members changed meanwhile")
+		return exitf(exitRetry, "the membership changed during the backup")
 	}
 	return err
 }

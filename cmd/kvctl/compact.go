@@ -18,8 +18,8 @@ and hints, holds a value that was deleted, overwritten or expired before it bega
 Every member rewrites all of its data, so all must be up. Other calls continue and have priority.
 The command needs administrator rights, and is safe to interrupt and to repeat.
 
-It says how long the archive keeps the values. It leaves alone backups, checkpoints, exports,
-snapshots of volumes, directories set aside, and the directories of removed members.`,
+It reports how long the archive keeps the values. It does not change backups, checkpoints, exports,
+volume snapshots, directories that were set aside, or the directories of removed members.`,
 		Example: "  kvctl compact",
 	}, func(ctx context.Context, r *remote, _ []string) error {
 		var shown string

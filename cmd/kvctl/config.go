@@ -139,7 +139,7 @@ func (c *config) load(flags *pflag.FlagSet) (err error) {
 	case c.dir == "":
 		return usagef("name the directory of the node's data with --dir")
 	case c.scaling != nil && (o.Owners == 0 || o.Owners > c.scaling.Max):
-		return usagef("--autoscale needs --owners, the least number of owners, which must not be above its max")
+		return usagef("--autoscale needs --owners, the minimum number of owners, which must not exceed its max")
 	case o.Owners > 0 && o.StopWithin >= 0 && c.drain > cmp.Or(o.StopWithin, defaultStopWithin)/2:
 		return usagef("--drain takes more than half of --stop-within, which leaves too little for a handover; " +
 			"shorten it, or lengthen the grace period")
@@ -206,7 +206,7 @@ func (c *config) capConnections(maxOpenFiles int) {
 	}
 	c.maxConnections = available
 	c.node.Logger.Log(context.Background(), level,
-		"--max-connections is lowered, so that the node keeps files for itself; "+
+		"--max-connections is lowered, so that the node has enough file descriptors for its own use; "+
 			"for more, raise the limit of open files (ulimit -n, LimitNOFILE)", "to", available, "limit", maxOpenFiles)
 }
 

@@ -159,7 +159,7 @@ func (d *bulkDelete) list(ctx context.Context) error {
 		return w.Flush()
 	})
 	if err == nil {
-		text := fmt.Sprintf("a dry run, which has deleted nothing; %d would be deleted", n)
+		text := fmt.Sprintf("dry run, nothing was deleted; %d would be deleted", n)
 		d.out.printToStderr(jsonObject{"deleted": n, "dry_run": true}, text)
 	}
 	return err

@@ -154,9 +154,9 @@ func parseYAMLList(text []byte) ([]*yaml.Node, error) {
 		return nil, errorAtLine(min(lineOfSyntaxError(text), lastLine),
 			"the syntax is wrong here, or at the end of the line before; %s", grantsAdvice)
 	case doc.Content[0].Kind != yaml.SequenceNode:
-		return nil, errorAtLine(doc.Content[0].Line, "the file is no list of grants; %s", grantsAdvice)
+		return nil, errorAtLine(doc.Content[0].Line, "the file is not a list of grants; %s", grantsAdvice)
 	case doc.Content[0].Style&yaml.FlowStyle == 0 && !documentEnd.Match(text):
-		return nil, errorAtLine(lastLine, `the file may be cut off; if it is whole, end it with a line of three dots, "..."`)
+		return nil, errorAtLine(lastLine, `the file may be truncated; if it is complete, end it with a line of three dots, "..."`)
 	}
 	return doc.Content[0].Content, nil
 }
@@ -170,7 +170,7 @@ func resolveAlias(n *yaml.Node) *yaml.Node { return cmp.Or(n.Alias, n) }
 
 func parseGrant(n *yaml.Node) (g kvstore.Grant, err error) {
 	if n.Kind != yaml.MappingNode {
-		return g, errorAtLine(n.Line, "this is no grant; %s", grantsAdvice)
+		return g, errorAtLine(n.Line, "this is not a grant; %s", grantsAdvice)
 	}
 	seen := map[string]bool{}
 	for pair := range slices.Chunk(n.Content, 2) {
@@ -213,7 +213,7 @@ func parseGrant(n *yaml.Node) (g kvstore.Grant, err error) {
 func parseScalar(field string, n *yaml.Node) (string, error) {
 	texts, ok := yamlFlagValues(n)
 	if !ok || n.Kind != yaml.ScalarNode || (n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0 && texts[0] == "") {
-		return "", errorAtLine(n.Line, "%s: give a text; one that is empty or begins with a sign needs quotes", field)
+		return "", errorAtLine(n.Line, "%s: give a string; one that is empty or begins with a special character needs quotes", field)
 	}
 	return texts[0], nil
 }

@@ -40,7 +40,7 @@ func TestGrantsInYAMLAndJSON(t *testing.T) {
 
 func TestFaultyGrantsNameTheirLine(t *testing.T) {
 	for more, want := range map[string]string{
-		"    -\n":                                   "line 7: write: give a text",
+		"    -\n":                                   "line 7: write: give a string",
 		"  hush-2: x\n":                             "line 7: no such field",
 		"  read: []\n":                              "line 7: read: it is given twice",
 		"  admin: yes please\n":                     "line 7: admin: use true or false",
@@ -95,7 +95,7 @@ func TestNoPartOfAFileIsTakenForTheWhole(t *testing.T) {
 		}
 	}
 	_, err := parseGrants([]byte(shopItem), nil)
-	require.ErrorContains(t, err, `line 6: the file may be cut off; if it is whole, end it with a line of three dots`)
+	require.ErrorContains(t, err, `line 6: the file may be truncated; if it is complete, end it with a line of three dots`)
 }
 
 func TestTheLastGoodGrantsStay(t *testing.T) {

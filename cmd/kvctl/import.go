@@ -84,7 +84,7 @@ with a warning, unless --strict refuses them.
 		err = im.readBatches(cmd.Context(), name, o, im.printBatch)
 		if err == nil || exitCode(err) == exitRefused {
 			out.printToStderr(im.summary())
-			out.notef("a dry run asks no node, so an import may also refuse keys and values that are too large for it")
+			out.notef("a dry run contacts no node, so an import may also refuse keys and values that are too large for it")
 		}
 		return err
 	}
@@ -216,10 +216,10 @@ func (im *importer) finalError() error {
 	switch {
 	case im.firstUnconfirmed != nil && im.firstUnconfirmed.Line == 0:
 		return exitf(exitUnknown, "the keys were imported, but some writes went unconfirmed and were sent again; "+
-			"a node that hung may yet store those over newer values, so run the import again when all members answer")
+			"a node that hung may still store those over newer values, so run the import again when all members answer")
 	case im.firstUnconfirmed != nil:
 		return exitf(exitUnknown, "the file was imported, but from line %d on some writes went unconfirmed and were sent again; "+
-			"a node that hung may yet store those over newer values, so import the file again when all members answer",
+			"a node that hung may still store those over newer values, so import the file again when all members answer",
 			im.firstUnconfirmed.Line)
 	case im.denied:
 		return fmt.Errorf("%v: %w", im.refusedRecordsError(), client.ErrDenied)
@@ -251,9 +251,9 @@ func (im *importer) summary() (jsonObject, string) {
 
 func (im *importer) refusedRecordsError() error {
 	were := "were"
-	rest := "all others were taken"
+	rest := "all others were accepted"
 	if im.skippedLines > 0 {
-		rest = fmt.Sprintf("they run on over %d more lines, which are left out and may be good records: "+
+		rest = fmt.Sprintf("they span %d more lines, which are left out and may be good records: "+
 			"look for a stray or missing quote where each begins, fix it, and import the file again", im.skippedLines)
 	}
 	switch {

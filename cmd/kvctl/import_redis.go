@@ -55,7 +55,7 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 	limits.KeyBytes = min(cmp.Or(s.limits.KeyBytes, limits.KeyBytes), highestLimits.KeyBytes)
 	limits.ValueBytes = min(cmp.Or(s.limits.ValueBytes, limits.ValueBytes), highestLimits.ValueBytes)
 	if im.dryRun {
-		im.out.notef("a dry run asks no node; it assumes --max-key-bytes %d and --max-value-bytes %d", limits.KeyBytes, limits.ValueBytes)
+		im.out.notef("a dry run contacts no node; it assumes --max-key-bytes %d and --max-value-bytes %d", limits.KeyBytes, limits.ValueBytes)
 	}
 	for _, note := range append(source.DescribeSkippedData(ctx), copyCaveat) {
 		im.out.notef("%s", note)

@@ -37,9 +37,9 @@ its type and its meaning. Durations are in nanoseconds.`,
 		}
 		switch {
 		case !s.Ready && s.Advice != "":
-			return fmt.Errorf("%w: the advice in the status of %q says what helps", kvstore.ErrNotReady, s.NodeID)
+			return fmt.Errorf("%w: the advice in the status of %q says what to do", kvstore.ErrNotReady, s.NodeID)
 		case s.NoQuorum > 0 && s.Advice != "":
-			return exitf(exitRetry, "the quorum is lost; the advice in the status of %q says what helps", s.NodeID)
+			return exitf(exitRetry, "the quorum is lost; the advice in the status of %q says what to do", s.NodeID)
 		case !s.Ready:
 			return fmt.Errorf("%w: the log of %q says what it waits for", kvstore.ErrNotReady, s.NodeID)
 		case s.NoQuorum > 0:

@@ -23,7 +23,7 @@ const maxValueBytes = 8 << 20
 func addLevelFlag(cmd *cobra.Command) *kvstore.Consistency {
 	level := new(kvstore.Consistency)
 	cmd.Flags().Var(consistencyFlag(level), "level",
-		"how many replicas must answer: one, quorum, all, strong, local-quorum, ... (default the node's)")
+		"the consistency level: one, quorum, all, strong, local-quorum, ... (default the node's)")
 	return level
 }
 
@@ -123,7 +123,7 @@ func readValue(ctx context.Context, args []string, file string) ([]byte, error) 
 	defer in.Close()
 	value, err := io.ReadAll(io.LimitReader(in, maxValueBytes+1))
 	if len(value) > maxValueBytes {
-		return nil, fmt.Errorf("%w: no node takes more than %d bytes", kvstore.ErrValueTooLarge, maxValueBytes)
+		return nil, fmt.Errorf("%w: no node accepts more than %d bytes", kvstore.ErrValueTooLarge, maxValueBytes)
 	}
 	return value, err
 }

@@ -117,7 +117,7 @@ func runUnderLock(ctx context.Context, out *output, l *lock.Lock, ttl time.Durat
 	wasStopped := j.stopWatchdog()
 	if wasStopped {
 		stop()
-		return fmt.Errorf("%w: kvctl stood still for too long, so the command was stopped", lock.ErrLost)
+		return fmt.Errorf("%w: kvctl was suspended for too long, so the command was stopped", lock.ErrLost)
 	}
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		return exitStatus(shellExitCode(exit))

@@ -322,8 +322,8 @@ offline, or with backups of the lost members, use 'kvctl restore' instead.`,
 	accepted := cmd.Flags().Bool("accept-data-loss", false, "confirm that the members are gone, not just unreachable")
 	return withCluster(cmd, func(ctx context.Context, r *remote, gone []string) error {
 		if !*accepted {
-			return usagef("what only %s had will be lost; "+
-				"if that is so, add --accept-data-loss (with an archive, restore that instead)", strings.Join(gone, " and "))
+			return usagef("data stored only on %s will be lost; "+
+				"to confirm, add --accept-data-loss (with an archive, restore that instead)", strings.Join(gone, " and "))
 		}
 		var loss kvstore.Recovery
 		if err := withProgress(ctx, out, r.Status, func(ctx context.Context) (err error) {

@@ -21,7 +21,7 @@ func waitCommand(out *output) *cobra.Command {
 --ready waits until the node serves calls. It need not be running yet.
 
 --safe-to-stop waits until every key keeps its quorum without the member, no
-other member lacks data, and it is not in the middle of leaving. It takes no
+other member is missing data, and it is not in the middle of leaving. It takes no
 lock, so stop one node at a time.
 
 It exits with 0 on success. With --timeout it gives up after that time, says what it

@@ -22,10 +22,10 @@ const (
 	redisHelp = `A URL has the form redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss://
 for TLS. A Redis cluster is detected. Strings, numbers, sets and hashes are copied
 with their expiries, and replace keys of the same name, so a second run brings
-changed keys up to date. A copy is not a snapshot, and does not carry deletes.
+changed keys up to date. A copy is not a snapshot, and does not propagate deletes.
 Keys that cannot be copied are summarized by reason, and the exit code is then 11.`
 
-	copyCaveat = "a copy is not a snapshot, and does not carry deletes; stop the writers before the last run"
+	copyCaveat = "a copy is not a snapshot, and does not propagate deletes; stop the writers before the last run"
 
 	// copyHeapBytes is Go's soft memory limit while kvctl copies keys to or from Redis. Without it, the garbage
 	// collector would let the heap grow to twice the memory that one very large set needs.

@@ -263,7 +263,7 @@ func TestRefusalsOfAFileAreSummarized(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "a.jsonl")
 	require.NoError(t, os.WriteFile(file, []byte(lines.String()+"oops\n"), 0o600))
 	text := runTransfer(t, listeningNode(t, kvstore.LastWriterWins), exitRefused, "import", file)
-	require.Equal(t, maxExamples+1, strings.Count(text, "is no TTL"))
+	require.Equal(t, maxExamples+1, strings.Count(text, "is not a TTL"))
 	require.Regexp(t, `1000 refused: .*"k4"\n`, text)
 	require.Contains(t, text, "line 1001: not JSON")
 }

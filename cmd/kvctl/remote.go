@@ -112,7 +112,7 @@ func (r *remote) connect(ctx context.Context) error {
 	} else if notProbed {
 		probe()
 	}
-	err = fmt.Errorf("%w\nsee that 'kvctl serve' runs, and give the address that it prints as --addr", err)
+	err = fmt.Errorf("%w\ncheck that 'kvctl serve' is running, and give the address that it prints as --addr", err)
 	for range r.addrs {
 		p := <-ports
 		if p.Listen != "" {
@@ -120,7 +120,7 @@ func (r *remote) connect(ctx context.Context) error {
 		}
 		// Probe for TLS only as a last resort, because a node without TLS logs a warning about the attempt.
 		if p.err == nil && r.options.TLS == nil && speaksTLS(ctx, p.addr) {
-			p.err = usagef("%s speaks TLS; give the authority that has signed its certificate as --tls-ca", p.addr)
+			p.err = usagef("%s speaks TLS; give the CA that signed its certificate as --tls-ca", p.addr)
 		}
 		err = cmp.Or(p.err, err)
 	}
@@ -208,10 +208,10 @@ func (r *remote) probePort(ctx context.Context, addr string) portProbeResult {
 // retryable, because a running node reloads a renewed certificate.
 func certificateError(addr string, err error) error {
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
-		return exitf(exitRetry, "%s: %v; renew the node's certificate, or set the clock of this machine right", addr, err)
+		return exitf(exitRetry, "%s: %v; renew the node's certificate, or correct this machine's clock", addr, err)
 	}
 	return exitf(exitDenied, "%s: %v; "+
-		"give the authority of the nodes as --tls-ca, and as --addr a name that their certificates are for", addr, err)
+		"give the nodes' CA as --tls-ca, and as --addr a name that their certificates are for", addr, err)
 }
 
 // speaksTLS reports whether addr presents a TLS certificate, regardless of who signed it.

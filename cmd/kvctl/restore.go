@@ -31,7 +31,7 @@ func restoreCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "restore --dir DIR SOURCE...", Args: argCountBetween(1, unlimitedArgs),
 		Short: "Restore backups or stopped nodes into a new single-node cluster",
-		Example: `  kvctl restore --dir restored copy
+		Example: `  kvctl restore --dir restored snapshot
   kvctl restore --strict --dir restored tonight`,
 		RunE: func(_ *cobra.Command, sources []string) error {
 			if dir == "" {
@@ -137,7 +137,7 @@ unless --strict is given. The DIR of 'backup --all' stands for its backups, and
 that of 'backup --keep' for the newest backup of each node.`,
 		Example: `  kvctl check $ARCHIVE --max-age 1h
   kvctl check $ARCHIVE --compare
-  kvctl check copy
+  kvctl check snapshot
   kvctl check tonight --max-age 26h`,
 	}
 	check := func(ctx context.Context, r *remote, args []string) error {
@@ -198,7 +198,7 @@ func reportBackupSet(out *output, set backup.Set, err error, maxAge time.Duratio
 		}
 	}
 	if err == nil && maxAge > 0 && time.Since(set.AsOf) > maxAge {
-		err = exitf(exitDamaged, "the copies are older than --max-age %v; take new ones with 'kvctl backup --all'", maxAge)
+		err = exitf(exitDamaged, "the backups are older than --max-age %v; take new ones with 'kvctl backup --all'", maxAge)
 	}
 	result := jsonObject{"copies": copies, "whole": err == nil, "gaps": nonNilSlice(set.Gaps), "notes": nonNilSlice(set.Notes)}
 	if !set.AsOf.IsZero() {
@@ -230,7 +230,7 @@ func reportSingleBackup(out *output, set backup.Set, err error) error {
 	if c.Err != nil {
 		out.notef("warning: %s", strings.TrimPrefix(c.Err.Error(), "kvstore: "))
 	} else if set.Gaps != nil {
-		out.notef("warning: by itself it is not a whole cluster: %s; check the copies of all members together",
+		out.notef("warning: by itself it is not a whole cluster: %s; check the backups of all members together",
 			strings.Join(set.Gaps, "; "))
 	}
 	return nil
@@ -246,8 +246,8 @@ func corruptionError(c backup.Copy) error {
 	case len(c.Files.Problems) > 0:
 		return exitf(exitDamaged, `%q is damaged; see "Damaged files" in docs/operations.md`, c.Dir)
 	case len(c.Files.Damaged) > 0:
-		return exitf(exitDamaged, "%q is of a node that had lost data, or was an older copy, and had not got it back yet; "+
-			"copy it again when 'kvctl status' shows it lacking 0", c.Dir)
+		return exitf(exitDamaged, "%q is from a node that had lost data, or was started from an older backup, and had not caught up yet; "+
+			"back it up again when its 'lacking' column in 'kvctl status' is 0", c.Dir)
 	}
 	return nil
 }

@@ -50,7 +50,7 @@ func (c *config) setFlagsFromFile(flags *pflag.FlagSet, file string) error {
 		case seen[f]:
 			err = usagef("it is given twice")
 		case !ok:
-			err = usagef("give a value or a list; one that begins with a sign needs quotes")
+			err = usagef("give a value or a list; one that begins with a special character needs quotes")
 		case len(values) != 1 && f.Value.Type() != "list":
 			err = usagef("give one value, not a list; one that begins with [ needs quotes")
 		default:

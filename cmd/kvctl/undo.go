@@ -95,7 +95,7 @@ func printUndoResults(out *output, group *groupFlag, done []backup.Undone, dry b
 	err := w.Flush()
 	text := fmt.Sprintf("%d restored, %d deleted, %d skipped", counts[backup.Restored], counts[backup.Deleted], counts[backup.Skipped])
 	if dry {
-		text = "a dry run, which has written nothing; it would be " + text
+		text = "dry run, nothing was written; the result would be " + text
 	}
 	out.printToStderr(jsonObject{
 		"restored": counts[backup.Restored],

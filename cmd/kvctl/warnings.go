@@ -70,7 +70,7 @@ func (c *config) warnIneffectiveSettings(flags *pflag.FlagSet) {
 		{"replace-after", int64(o.ReplaceAfter)}, {"stop-within", int64(o.StopWithin)},
 	} {
 		if n.value == 0 && flags.Changed(n.flag) {
-			c.warnf("--%s is 0, which stands for the default; 'kvctl serve --help' has it", n.flag)
+			c.warnf("--%s is 0, which means the default; see 'kvctl serve --help'", n.flag)
 		}
 	}
 	if a := &c.archive; a.to == "" && a.from == "" && (a.key != "" || a.secondKey != "" || a.unencrypted) {
@@ -100,9 +100,9 @@ func (c *config) warnSecuritySettings() {
 			"and read, change and serve all keys; give every node the same --cluster-key")
 	case checksNodes && !checksClients:
 		// This may be intentional, so log it but leave it out of the status.
-		c.node.Logger.Warn("with --cluster-key or TLS the node takes kvctl and Go clients only if it has a --token")
+		c.node.Logger.Warn("with --cluster-key or TLS the node accepts kvctl and Go clients only if it has a --token")
 	case c.clusterKey == "" && c.clientCA != "" && c.node.GetClientCAs().Equal(c.currentTLS().RootCAs):
-		c.warnf("--client-ca has the authorities of --tls-ca, so a client can pose as a member; " +
-			"use another authority, or give every node the same --cluster-key")
+		c.warnf("--client-ca has the same CAs as --tls-ca, so a client can pose as a member; " +
+			"use another CA, or give every node the same --cluster-key")
 	}
 }

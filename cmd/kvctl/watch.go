@@ -15,8 +15,8 @@ import (
 
 func watchCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "watch [KEY]", Args: argCountBetween(0, 1), Short: "Follow a key, a group or a prefix",
-		Long: `Follow a key, a group or a prefix, until interrupted.
+		Use: "watch [KEY]", Args: argCountBetween(0, 1), Short: "Watch a key, a group or a prefix for changes",
+		Long: `Watch a key, a group or a prefix for changes, until interrupted.
 
 It prints the current values as "stored", then "caught_up", then "stored", "deleted" and "expired"
 as keys change. It may skip intermediate values, but never the last. "stale" means that too few
@@ -30,10 +30,10 @@ With --prefix, the watch first reads all keys of the cluster. With --group, it r
 	level := addLevelFlag(cmd)
 	group := addGroupFlag(cmd)
 	f := cmd.Flags()
-	f.Lookup("level").Usage = "how many replicas must answer: quorum, local-quorum, each-quorum or all " +
-		"(default quorum, or the node's if that is more)"
+	f.Lookup("level").Usage = "the consistency level: quorum, local-quorum, each-quorum or all " +
+		"(default quorum, or the node's if that is higher)"
 	key := f.String("key", "", "the same as the argument")
-	prefix := f.String("prefix", "", "follow the keys that begin with this; '' is all")
+	prefix := f.String("prefix", "", "watch the keys that begin with this; '' is all")
 	cursor := f.String("cursor", "", "resume after the event that had this cursor in -o json")
 	heartbeat := f.Bool("heartbeat", false, "repeat caught_up every second")
 	limit := f.Uint("limit", 0, "stop after this many events about keys")

@@ -88,7 +88,7 @@ func checkOutsideEngineDir(fsys vfs.FS, target string) error {
 	for dir := target; dir != path.Dir(dir); dir = path.Dir(dir) {
 		mayBeEngine := dir == target || dir == DataDir(path.Dir(dir))
 		if mayBeEngine && series.IsEngineDir(fsys, dir) {
-			return errs.Invalidf("%s has the files of a node or of a backup; copies need a directory of their own, outside of it", dir)
+			return errs.Invalidf("%s has the files of a node or of a backup; backups need a directory of their own, outside of it", dir)
 		}
 	}
 	return nil
@@ -441,7 +441,7 @@ func WrapRestoreSourceError(dir string, err error) error {
 		return errs.Invalidf("source %q: %w; leave it out if the node had not joined yet, "+
 			"or else name a directory that was given to {Backup, Checkpoint or Open|backup, checkpoint or serve}", dir, err)
 	case errors.Is(err, lsm.ErrCorrupt):
-		return fmt.Errorf("%w: source %s is damaged; leave it out, or use another copy: %w", errs.Corrupt, dir, err)
+		return fmt.Errorf("%w: source %s is damaged; leave it out, or use another backup: %w", errs.Corrupt, dir, err)
 	case errors.Is(err, lsm.ErrInvalid):
 		return errs.Invalidf("source %s cannot be read by itself; "+
 			"name the directory of its cold tables {as RestoreOptions.ColdDir|with --cold-dir}", dir)

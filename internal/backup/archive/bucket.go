@@ -96,7 +96,8 @@ func (e *BucketError) Error() string {
 		return fmt.Sprintf("kvstore: the archive cannot be %s yet: %v; the next try gets more time; "+
 			"if this lasts, check the link's bandwidth", e.verb, e.cause)
 	}
-	return fmt.Sprintf("kvstore: the archive cannot be %s: %v; check its address, its credentials and its free space", e.verb, e.cause)
+	return fmt.Sprintf("kvstore: the archive cannot be %s: %v; check its address, credentials and free space, "+
+		"or for a directory, its mount and permissions", e.verb, e.cause)
 }
 
 func (e *BucketError) Unwrap() error { return errs.Unavailable }

@@ -114,7 +114,7 @@ func (d *DirBucket) exists() (bool, error) {
 	info, err := d.FS.Stat(d.Path)
 	switch {
 	case err == nil && !info.Dir:
-		return false, notDirectoryError{fmt.Errorf("%s is no directory", d.Path)}
+		return false, notDirectoryError{fmt.Errorf("%s is not a directory", d.Path)}
 	case err == nil:
 		d.seen.Store(true)
 		return true, nil

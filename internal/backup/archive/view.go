@@ -143,7 +143,7 @@ func (c *Catalog) matchingHistories(clusterIDPrefix string) ([]*History, error) 
 	named := slices.DeleteFunc(slices.Clone(c.Histories), func(h *History) bool { return !strings.HasPrefix(h.Cluster, clusterIDPrefix) })
 	switch {
 	case c.IsEmpty():
-		return nil, errorfWithSentinel(errs.Invalid, "the archive is empty, or not there; check its address")
+		return nil, errorfWithSentinel(errs.Invalid, "the archive is empty, or not there; check its address, or for a directory, its mount")
 	case len(c.Defects) == 0 && c.NewestUpload(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
 		return nil, errorfWithSentinel(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; "+
 			"if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")

@@ -92,7 +92,7 @@ func TestCheckMinorityOfOwners(t *testing.T) {
 			require.NoError(c.T, err)
 			return log.String()
 		}
-		require.Regexp(c.T, "acknowledged writes may be missing.*no copy of n0, n1", warnings(away))
+		require.Regexp(c.T, "acknowledged writes may be missing.*no backup of n0, n1", warnings(away))
 		require.Empty(c.T, warnings(away, first, second))
 
 		set, err := s.check(away, first, second)
@@ -148,7 +148,7 @@ func TestCheckEmptiedNode(t *testing.T) {
 		set, err := s.check(emptied, other)
 		require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
 		require.Equal(c.T, 64, set.Copies[0].Lacking)
-		require.Contains(c.T, set.Notes, emptied+" lacks data of 64 of its 64 partitions")
+		require.Contains(c.T, set.Notes, emptied+" is missing data in 64 of its 64 partitions")
 		require.Equal(c.T, []string{"key"}, scannedKeys(c.T, s.restore(kvstore.Options{}, emptied, other)))
 
 		set, err = s.check(former, other)
@@ -188,7 +188,7 @@ func TestCheckSloppyNeedsAll(t *testing.T) {
 	withShelf(t, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.SloppyQuorum = true }}, func(c *kvtest.Cluster, s *shelf) {
 		from := []string{s.take(0), s.take(1), s.take(2)}
 		_, err := s.check(from[:2]...)
-		require.ErrorContains(c.T, err, "no copy of n2, whose hints")
+		require.ErrorContains(c.T, err, "no backup of n2, whose hints")
 		_, err = s.check(from...)
 		require.NoError(c.T, err)
 	})

@@ -48,7 +48,7 @@ func OpenCompleteBackupSet(life *run.Lifecycle, fsys vfs.FS, from []string, befo
 	err = c.open(life, fsys, hints, from, scratchDir, "", func(contents []*store.DirSummary) error {
 		v, err := CheckCoverage(contents)
 		if err == nil && v.Gaps != nil {
-			return wording.Errorf("%w; add copies of other nodes, "+
+			return wording.Errorf("%w; add backups of other nodes, "+
 				"or make one directory of what there is with {Restore|'kvctl restore'}, and name that", v.Err())
 		}
 		c.AsOf = v.AsOf

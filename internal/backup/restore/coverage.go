@@ -48,7 +48,7 @@ func CheckCoverage(backups []*store.DirSummary) (Coverage, error) {
 	if v.newest.Place.Alone() && len(backups) > 1 {
 		// A single-node cluster must be restored from just one backup. Its node does not record how far tombstone
 		// GC has advanced, so a restore could not tell which keys of an older backup were deleted.
-		return Coverage{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; " +
+		return Coverage{}, errs.Invalidf("the sources are backups of a single node, and older ones would bring deleted keys back; " +
 			"name only the newest")
 	}
 	byMember := make([][]*store.DirSummary, len(v.newest.Place.Members))
@@ -57,7 +57,7 @@ func CheckCoverage(backups []*store.DirSummary) (Coverage, error) {
 		if i := slices.IndexFunc(v.newest.Place.Members, func(m topology.Member) bool { return m.UID == uid }); i >= 0 {
 			byMember[i] = append(byMember[i], c)
 		} else {
-			v.addNotef("%s is of %s, which is no member in epoch %d", c.Dir, c.Node, v.newest.Place.Number)
+			v.addNotef("%s is from %s, which is not a member in epoch %d", c.Dir, c.Node, v.newest.Place.Number)
 		}
 	}
 	v.countIncompletePartitions(backups, byMember)
@@ -148,23 +148,23 @@ func (v *Coverage) describeGaps(backups []*store.DirSummary, byMember [][]*store
 	}
 	if v.Short > 0 {
 		v.addGapf("%d of %d partitions have only a minority of their owners complete among the sources, "+
-			"so acknowledged writes may be missing, and deleted keys back", v.Short, total)
+			"so acknowledged writes may be missing, and deleted keys may reappear", v.Short, total)
 	}
 	switch {
 	case absent == nil:
 	case v.Gaps != nil:
-		v.addGapf("there is no copy of %s", names)
+		v.addGapf("there is no backup of %s", names)
 	case v.newest.Place.Sloppy:
-		v.addGapf("there is no copy of %s, whose hints may be all that there is of a sloppy write", names)
+		v.addGapf("there is no backup of %s, whose hints may be the only record of a sloppy write", names)
 	default:
-		v.addNotef("there is no copy of %s; only writes below a quorum can be missing for that", names)
+		v.addNotef("there is no backup of %s; only writes below a quorum can be missing as a result", names)
 	}
 	if v.Gaps != nil {
 		v.AsOf = time.Time{}
 	}
 	for _, c := range backups {
 		if c.Lacking > 0 {
-			v.addNotef("%s lacks data of %d of its %d partitions", c.Dir, c.Lacking, max(c.Lacking, c.Place.Held.Len()))
+			v.addNotef("%s is missing data in %d of its %d partitions", c.Dir, c.Lacking, max(c.Lacking, c.Place.Held.Len()))
 		}
 		if c.Place.Number < v.newest.Place.Number {
 			v.addNotef("%s is of epoch %d, not %d; it counts for the partitions that %s owned in both",
@@ -192,9 +192,9 @@ func checkSourcesSuffice(backups []*store.DirSummary, o Options, log *slog.Logge
 	case err != nil:
 		return err
 	case v.Gaps != nil && o.Strict:
-		return wording.Errorf("%w; add copies of other nodes, or leave out {RestoreOptions.Strict|--strict}", v.Err())
+		return wording.Errorf("%w; add backups of other nodes, or leave out {RestoreOptions.Strict|--strict}", v.Err())
 	case v.Missing > 0 && !o.AllowPartial:
-		return wording.Errorf("%w; add copies of other nodes, "+
+		return wording.Errorf("%w; add backups of other nodes, "+
 			"or {set RestoreOptions.AllowPartial|give --allow-partial} to restore what there is", v.Err())
 	case v.Gaps != nil:
 		log.Warn("kvstore: the restore may be partial: "+strings.Join(v.Gaps, "; "), "minority", v.Short,

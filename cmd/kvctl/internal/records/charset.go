@@ -61,7 +61,7 @@ func decodeInput(file io.Reader, o *Options) (decodedInput, error) {
 	case startsWith(in, "\x28\xb5\x2f\xfd"), startsWith(in, "\xfd7zXZ"), startsWith(in, "BZh91AY&SY"):
 		return decodedInput{}, errors.New("this is compressed, and not by gzip; unpack it first")
 	case startsWith(in, "\x00\x00"), len(sample) >= 8 && string(sample[2:4])+string(sample[6:8]) == "\x00\x00\x00\x00":
-		return decodedInput{}, errors.New("this is UTF-32, or no text; save it as UTF-8")
+		return decodedInput{}, errors.New("this is UTF-32, or not text; save it as UTF-8")
 	case startsWith(in, bom):
 		charset = "utf-8"
 	case startsWith(in, "\xff\xfe"):
@@ -71,7 +71,7 @@ func decodeInput(file io.Reader, o *Options) (decodedInput, error) {
 	case o.Charset == nil:
 		charset = guessCharset(sample, o.Delimiter)
 		if charset != "utf-8" {
-			o.Note(fmt.Sprintf("the file has no byte order mark and is taken for %s; if it is not, give --charset", charset))
+			o.Note(fmt.Sprintf("the file has no byte order mark and is read as %s; if it is not, give --charset", charset))
 		}
 	}
 	switch charset {

@@ -37,12 +37,12 @@ type csvLayout struct {
 }
 
 // missingNewlineWarning is reported for a last row that looks complete but has no line ending.
-const missingNewlineWarning = "the file ends without a line end, so it may have been cut off in this line"
+const missingNewlineWarning = "the file ends without a line ending, so it may have been truncated in this line"
 
 var errEscaped = errors.New("a backslash in quotes is an escape in the text of 'kvctl scan', and none in TSV; " +
-	"import the output of 'kvctl export', or say --no-header for TSV")
+	"import the output of 'kvctl export', or give --no-header for TSV")
 
-var errTruncatedRow = errors.New("the file ends in the middle of this row, so it seems to be cut off; if it is whole, end its last line")
+var errTruncatedRow = errors.New("the file ends in the middle of this row, so it seems to be truncated; if it is complete, end its last line")
 
 func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]rawFields, error) {
 	cells, err := l.readRow(t)

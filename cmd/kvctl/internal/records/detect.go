@@ -147,7 +147,7 @@ func (l *csvLayout) mapColumnsByName(above []sampleRow, header sampleRow, o *Opt
 		l.padded = l.padded || strings.Trim(cell, " ") != cell
 	}
 	if l.padded {
-		l.recordAssumption("the header has blanks around its names, so blanks around cells are left out")
+		l.recordAssumption("the header has spaces around its names, so spaces around cells are trimmed")
 	}
 	if unused != nil {
 		l.recordIgnoredData("the columns %.40q are left out%s", unused, adviceForIgnoredFields(unused...))
@@ -189,14 +189,14 @@ func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 		l.setHeader(first)
 	case o.NoHeader:
 	case likely:
-		return fmt.Errorf("%s may be a header; say --header or --no-header, or name columns with --key-field and --value-field", shown)
+		return fmt.Errorf("%s may be a header; give --header or --no-header, or name columns with --key-field and --value-field", shown)
 	case names > 0 && findHeaderRow(rows[names:], o) == 0:
-		return fmt.Errorf("line %d may be a header; say --header to begin there, or --no-header", rows[names].firstLine)
+		return fmt.Errorf("line %d may be a header; give --header to begin there, or --no-header", rows[names].firstLine)
 	case wide:
 		l.recordAssumption("%s is taken as data; if it is a header, choose two columns, as in %s; if not, give their numbers",
 			shown, suggestFieldFlags(first.cells))
 	default:
-		l.recordAssumption("%s is taken as data; if it is a header, say --header", shown)
+		l.recordAssumption("%s is taken as data; if it is a header, give --header", shown)
 	}
 	return nil
 }

@@ -137,7 +137,7 @@ func ParseTTL(s string) (time.Duration, error) {
 	}
 	d, err := settings.ParseDuration(s + unit)
 	if err != nil || (d != 0 && d < time.Millisecond) {
-		return 0, fmt.Errorf("%.40q is no TTL; use seconds, or a duration from 1ms up such as 90m", s)
+		return 0, fmt.Errorf("%.40q is not a TTL; use seconds, or a duration from 1ms up such as 90m", s)
 	}
 	return d, nil
 }

@@ -58,7 +58,7 @@ func (r *jsonReader) nextRecords() ([]rawFields, error) {
 	case t.tooLong:
 		return nil, errTooLong
 	case t.err != nil && r.inArray:
-		return nil, errors.New("the file ends inside its array; it may have been cut off")
+		return nil, errors.New("the file ends inside its array; it may have been truncated")
 	case len(object) == 0:
 		return nil, nil
 	default:
@@ -157,7 +157,7 @@ func (f rawFields) setFieldFromJSON(name string, raw []byte) error {
 		json.Unmarshal(raw, &s)
 		f[name] = s
 		if strings.ContainsRune(s, utf8.RuneError) && hasUnpairedSurrogate(raw) {
-			return fmt.Errorf("the %s has half a surrogate pair, which is no text; give bytes in base64", name)
+			return fmt.Errorf("the %s has half a surrogate pair, which is not valid Unicode; give bytes in base64", name)
 		}
 	default:
 		text := compactJSON(raw)

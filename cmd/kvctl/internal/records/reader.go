@@ -25,7 +25,7 @@ const (
 
 	// maxNotes limits the number of distinct warnings, because every record may have new unknown fields.
 	maxNotes     = 32
-	moreNotes    = "more is left out, which is not named any more; --strict names each record"
+	moreNotes    = "further warnings are suppressed; --strict names each record"
 	strictSuffix = "--strict refuses that"
 )
 
@@ -246,7 +246,7 @@ func (r *Reader) newRefusal(key string, err error) *Refusal {
 	case bytes.Contains(t.record.Bytes(), []byte(failedExport)):
 		err = errors.New("the export that wrote this file failed, so keys are missing; export again")
 	case err == errNotUTF8 && r.source.charset != "":
-		err = fmt.Errorf("the text is not %s; it may be cut off, or need another --charset", r.source.charset)
+		err = fmt.Errorf("the text is not %s; it may be truncated, or need another --charset", r.source.charset)
 	}
 	if t.lastLine > t.firstLine {
 		err = fmt.Errorf("%w (the record goes on to line %d)", err, t.lastLine)

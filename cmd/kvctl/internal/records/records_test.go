@@ -135,7 +135,7 @@ func TestNothingIsLeftOutInSilence(t *testing.T) {
 		{text: "Report\nkey,value\na,1\n", note: "above it", strict: "--strict"},
 		{text: "\"May\" report\nkey,value\na,1\n", note: "above the header", strict: "!1"},
 		{text: "x,y,z\na,1,2\n", note: "column 3", strict: "!2", options: Options{Header: true, KeyField: "1"}},
-		{text: "key,value\na,1", note: "may have been cut off", strict: "!2"},
+		{text: "key,value\na,1", note: "may have been truncated", strict: "!2"},
 		{text: a + `,"x":null}`, strict: "a=1"},
 		{text: a + `}`, strict: "a=", options: Options{ValueField: "."}},
 		{text: "key,value\r\na,1\r\n", strict: "a=1"},

@@ -113,7 +113,7 @@ func (c *Client) explain(err error) error {
 	case redis.IsPermissionError(err):
 		err = fmt.Errorf("%w: %s", ErrDenied, text)
 	case badCertificate:
-		err = fmt.Errorf("%w: %s; use a host name that the certificate is for, and give its authority as --redis-tls-ca", ErrDenied, text)
+		err = fmt.Errorf("%w: %s; use a host name that the certificate is for, and give its CA as --redis-tls-ca", ErrDenied, text)
 	case redis.IsLoadingError(err), redis.IsClusterDownError(err), redis.IsTryAgainError(err):
 		err = fmt.Errorf("%w: %s", ErrUnavailable, text)
 	case isErrorReply(err):
