@@ -51,7 +51,7 @@ type Status struct {
 	NoQuorum int
 	// Change is the progress of the current membership changes, or nil if there are none.
 	Change *Progress
-	// Advice is a human-readable description of every current problem that the node knows of, and how to fix it. It
+	// Advice is a human-readable description of the current problems that the node knows of, and how to fix them. It
 	// covers readiness, unresponsive members, lost data that cannot recover automatically, misconfiguration, and
 	// the problems in the fields below. It is empty if there is nothing to do.
 	Advice string

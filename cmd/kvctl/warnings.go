@@ -100,7 +100,8 @@ func (c *config) warnSecuritySettings() {
 			"and read, change and serve all keys; give every node the same --cluster-key")
 	case checksNodes && !checksClients:
 		// This may be intentional, so log it but leave it out of the status.
-		c.node.Logger.Warn("with --cluster-key or TLS the node accepts kvctl and Go clients only if it has a --token")
+		c.node.Logger.Warn("with --cluster-key or TLS the node accepts kvctl and Go clients only if it has a --token; " +
+			"without one, any process on this machine can still use its HTTP and Redis ports")
 	case c.clusterKey == "" && c.clientCA != "" && c.node.GetClientCAs().Equal(c.currentTLS().RootCAs):
 		c.warnf("--client-ca has the same CAs as --tls-ca, so a client can pose as a member; " +
 			"use another CA, or give every node the same --cluster-key")
