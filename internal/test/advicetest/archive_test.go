@@ -134,7 +134,7 @@ var archiveRows = []row{
 			w.formArchived(0, 1, 2)
 			w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
 		},
-		says:   []string{"its credentials and its free space"},
+		says:   []string{"credentials and free space"},
 		remedy: func(w *world) { w.bucket.SetFaults(kvtest.BucketFaults{}) },
 		forAll: true,
 	},

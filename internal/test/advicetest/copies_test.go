@@ -231,7 +231,7 @@ var copyRows = []row{
 		says: []string{"to restore what there is", "or leave out --strict"},
 		remedy: func(w *world) {
 			sources := []string{"/n0", "/n1", "/n2"}
-			for _, i := range w.named("there is no copy of %s;") {
+			for _, i := range w.named("there is no backup of %s;") {
 				sources = append(sources, fmt.Sprint("/n", i))
 			}
 			w.NoError(w.restoreCopies(kvstore.RestoreOptions{Strict: true}, sources...))
@@ -302,7 +302,7 @@ var copyRows = []row{
 			w.overwrite(w.Node(5).Disk(), "/n0/data/manifest")
 			w.fails(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2", "/n3", "/n4"))
 		},
-		says: []string{"leave it out, or use another copy"},
+		says: []string{"leave it out, or use another backup"},
 		remedy: func(w *world) {
 			w.Equal(0, w.culprit("source /%s is damaged"))
 			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/n1", "/n2", "/n3", "/n4"))
