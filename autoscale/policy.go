@@ -37,7 +37,8 @@ type Policy struct {
 	// Interval is the duration of one measurement. The default is 10 s, and the minimum 100 ms.
 	Interval time.Duration
 	// Timeout limits each Provisioner call, and the time that a node may take to start joining or leaving. It does
-	// not limit a data transfer that is making progress. The default is 10 minutes.
+	// not limit a data transfer that is making progress. The default is 10 minutes. Allow at least three minutes if
+	// the cluster has an archive, because a join may wait two minutes for it.
 	Timeout time.Duration
 
 	// Logger receives every step, and the reason whenever a decision is postponed. If it is nil, nothing is logged.

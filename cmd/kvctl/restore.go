@@ -246,7 +246,7 @@ func corruptionError(c backup.Copy) error {
 	case len(c.Files.Problems) > 0:
 		return exitf(exitDamaged, `%q is damaged; see "Damaged files" in docs/operations.md`, c.Dir)
 	case len(c.Files.Damaged) > 0:
-		return exitf(exitDamaged, "%q is from a node that had lost data, or was started from an older backup, and had not caught up yet; "+
+		return exitf(exitDamaged, "%q is from a node that had lost data, or was started from an older backup or snapshot, and had not caught up yet; "+
 			"back it up again when its 'lacking' column in 'kvctl status' is 0", c.Dir)
 	}
 	return nil
