@@ -101,7 +101,7 @@ func TestSimListingNeedsOnlyTheOwners(t *testing.T) {
 		names := fill(t, c.Node(0), g, 5)
 		e, err := c.Node(0).DB().Explain(ctx, g.Key("name0"))
 		require.NoError(t, err)
-		require.Contains(t, e.String(), `"name0" of group "a": token`)
+		require.Contains(t, e.String(), `"name0" of group "a": hash`)
 		var left []*kvtest.Node
 		for i, n := range c.Nodes() {
 			if n.ID() == e.Replicas[1].Node || n.ID() == e.Replicas[2].Node {
