@@ -31,13 +31,15 @@ var excuses = []excuse{
 	},
 	{
 		"docs/guarantees.md",
-		"It sees all acknowledged writes, but it may also return a write that a concurrent strong call later discards.",
+		"A scan sees all acknowledged writes. It may also return a write that is later discarded, because a " +
+			"concurrent strong call wins.",
 		scanOfLoser,
 	},
 	{
 		"docs/watch.md",
-		"**It reports expiry by its own node's clock.** A node whose clock is behind may still return the value, and " +
-			"a renewal that was in progress may bring it back.",
+		"**Expiry follows the clock of the node that runs the watch.** After an `Expired` event, a node whose " +
+			"clock is behind may still return the value. A call that was already extending the TTL may also bring the " +
+			"value back.",
 		ownExpiry(watch),
 	},
 	{"docs/guarantees.md", "A scan is not a snapshot.", ownExpiry(scan)},
@@ -59,8 +61,8 @@ var excuses = []excuse{
 	},
 	{
 		"docs/guarantees.md",
-		"A causal write is not atomic. While it is in progress, a read may return both the new value and the value " +
-			"being replaced. `IfUnchanged` still accepts the version from such a read after the old value has disappeared.",
+		"A causal write is not atomic. During the write, a read may return both the old and the new value. The " +
+			"version that this read returns still works with `IfUnchanged` after the old value has disappeared.",
 		replacedLater,
 	},
 	{
@@ -71,8 +73,8 @@ var excuses = []excuse{
 	},
 	{
 		"docs/guarantees.md",
-		"A plain write and a causal write that overlap in time have no defined order. A read may return both as " +
-			"siblings, and the plain write may later replace both.",
+		"A plain write and a causal write that overlap in time have no defined order. A read may return their two " +
+			"values as siblings, and a later read only the value of the plain write.",
 		besideCausal,
 	},
 }
