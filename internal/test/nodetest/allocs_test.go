@@ -25,6 +25,8 @@ var backgroundWork = []string{
 	"lsm.(*Tree).flushLoop",
 	"lsm.(*Tree).compactLoop",
 	"lsm.(*Tree).samplingLoop",
+	// The report of slow calls depends on time too. On a slow machine, many calls count as slow.
+	"example.com/kvstore.(*stopwatch).logSlowOrFailedCall",
 }
 
 // An allocCounter counts the allocations of all goroutines, except those that the heap profile attributes to
@@ -44,17 +46,25 @@ func newAllocCounter() *allocCounter {
 
 func (c *allocCounter) close() { runtime.MemProfileRate = c.savedRate }
 
-// count returns the number of allocations while f runs.
-func (c *allocCounter) count(f func()) int64 {
+// countAllAllocs returns the number of allocations while f runs, including those of background work.
+func countAllAllocs(f func()) int64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	runtime.MemProfileRate = 1
 	f()
-	runtime.MemProfileRate = 0
 	runtime.ReadMemStats(&after)
+	return int64(after.Mallocs - before.Mallocs)
+}
+
+// count returns the number of allocations while f runs, excluding those of background work.
+func (c *allocCounter) count(f func()) int64 {
+	total := countAllAllocs(func() {
+		runtime.MemProfileRate = 1
+		f()
+		runtime.MemProfileRate = 0
+	})
 	background := backgroundAllocs() - c.background
 	c.background += background
-	return int64(after.Mallocs-before.Mallocs) - background
+	return total - background
 }
 
 // backgroundAllocs returns the number of allocations in the heap profile that have backgroundWork on their stack.

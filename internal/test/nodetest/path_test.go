@@ -74,8 +74,13 @@ func checkAllocs(t *testing.T, dbs []*kvstore.DB, op func(*kvstore.DB, int) erro
 	counter := newAllocCounter()
 	defer counter.close()
 	allocs := math.Inf(1)
+	runCalls := func() { each(t, dbs, callsPerRun, op) }
 	for run := 0; run < maxRuns && allocs >= maxAllocs; run++ {
-		total := counter.count(func() { each(t, dbs, callsPerRun, op) })
+		// Profiling slows calls down, and slow calls allocate more. So profile only if the full count is too high.
+		total := countAllAllocs(runCalls)
+		if float64(total)/callsPerRun >= maxAllocs {
+			total = counter.count(runCalls)
+		}
 		allocs = min(allocs, float64(total)/callsPerRun)
 	}
 	t.Logf("%.2f allocations", allocs)
