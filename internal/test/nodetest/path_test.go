@@ -32,9 +32,15 @@ func counters(dbs []*kvstore.DB) (socketWrites, systemCalls uint64) {
 // each runs op n times in all from 64 callers spread over the nodes.
 func each(t testing.TB, dbs []*kvstore.DB, n int, op func(db *kvstore.DB, i int) error) {
 	t.Helper()
+	runFromCallers(t, dbs, 64, n, op)
+}
+
+// runFromCallers is like each, with the given number of callers.
+func runFromCallers(t testing.TB, dbs []*kvstore.DB, callers, n int, op func(db *kvstore.DB, i int) error) {
+	t.Helper()
 	var next atomic.Int64
 	var wg sync.WaitGroup
-	for caller := range 64 {
+	for caller := range callers {
 		wg.Go(func() {
 			for i := int(next.Add(1)); i <= n; i = int(next.Add(1)) {
 				if err := op(dbs[caller%len(dbs)], i); err != nil {
@@ -74,9 +80,15 @@ func checkAllocs(t *testing.T, dbs []*kvstore.DB, op func(*kvstore.DB, int) erro
 	counter := newAllocCounter()
 	defer counter.close()
 	allocs := math.Inf(1)
-	runCalls := func() { each(t, dbs, callsPerRun, op) }
 	for run := 0; run < maxRuns && allocs >= maxAllocs; run++ {
-		// Profiling slows calls down, and slow calls allocate more. So profile only if the full count is too high.
+		// On a slow machine, 64 callers delay each other until their calls are reported as slow. The profile misses
+		// the smallest allocations of those reports, so every second run has fewer callers.
+		callers := 64
+		if run%2 == 1 {
+			callers = 16
+		}
+		runCalls := func() { runFromCallers(t, dbs, callers, callsPerRun, op) }
+		// Profiling also slows calls down, so it is used only if the count that includes background work is too high.
 		total := countAllAllocs(runCalls)
 		if float64(total)/callsPerRun >= maxAllocs {
 			total = counter.count(runCalls)
