@@ -23,14 +23,18 @@ import (
 const erasedMarker = "Zq8xV2mK7pLw4RtY"
 
 // filesWithMarker lists the files under dir that contain erasedMarker. Compression leaves the first occurrence in
-// each block as it is.
-func filesWithMarker(fsys vfs.FS, dir string) (found []string) {
+// each block as it is. The search uses a snapshot, so that it cannot miss a file that is renamed in the background.
+func filesWithMarker(disk *vfs.Mem, dir string) []string {
+	return searchForMarker(disk.CrashSynced(), dir)
+}
+
+func searchForMarker(fsys vfs.FS, dir string) (found []string) {
 	names, _ := fsys.List(dir)
 	for _, name := range names {
 		name = path.Join(dir, name)
 		info, _ := fsys.Stat(name)
 		if info.Dir {
-			found = append(found, filesWithMarker(fsys, name)...)
+			found = append(found, searchForMarker(fsys, name)...)
 		} else if f, err := fsys.Open(name); err == nil {
 			b := make([]byte, info.Size)
 			f.ReadAt(b, 0)
@@ -115,6 +119,7 @@ func TestEraseWaitsForReadersAndRemovesQuarantinedFiles(t *testing.T) {
 		defer tree.Close()
 		require.NoError(t, tree.Put([]byte("k"), []byte(erasedMarker)))
 		require.NoError(t, tree.Flush())
+		synctest.Wait() // The old WAL segment may be recycled under a new name after Flush returns.
 		for _, name := range filesWithMarker(fsys, "/") {
 			require.NoError(t, fsys.Link(name, name+".damaged"))
 		}
@@ -159,7 +164,7 @@ func TestEraseOnAFullVolume(t *testing.T) {
 		})
 		require.NoError(t, v.tree.Delete(key(0)))
 		require.NoError(t, v.tree.Erase(t.Context(), EraseOptions{}))
-		require.Empty(t, filesWithMarker(v, "/"))
+		require.Empty(t, filesWithMarker(v.Mem, "/"))
 
 		v.onTableWrite(func(vfs.Op) { v.fillUp() })
 		require.ErrorIs(t, v.tree.Erase(t.Context(), EraseOptions{}), ErrNoSpace)

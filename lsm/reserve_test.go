@@ -41,6 +41,7 @@ func TestReserve(t *testing.T) {
 		require.NoError(t, tree.DropRange(0, quarter))
 		c = c.without(0, quarter)
 
+		synctest.Wait() // Files that are removed after DropRange returns would leave free space.
 		disk.SetCapacity(disk.Used())
 		var err error
 		for i := 1000; err == nil && i < 5000; i++ {

@@ -78,6 +78,7 @@ func TestBackup(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "volume", "lost+found"), 0o700))
 	require.NoError(t, db.Backup(ctx, filepath.Join(dir, "volume")))
+	require.NoError(t, db.Close()) // An open node may remove a table between the listing and Stat.
 	for _, name := range tablesIn(t, filepath.Join(dir, "volume")) {
 		its, err := os.Stat(name)
 		require.NoError(t, err)
@@ -87,7 +88,6 @@ func TestBackup(t *testing.T) {
 			require.False(t, os.SameFile(its, ours), name)
 		}
 	}
-	require.NoError(t, db.Close())
 	require.ErrorIs(t, db.Backup(ctx, filepath.Join(dir, "closed")), kvstore.ErrClosed)
 	restored := launch.Open(t, filepath.Join(dir, "volume"), nil)
 	launch.AwaitReady(t, restored)
