@@ -44,6 +44,8 @@ func (t *Tree) Erase(ctx context.Context, o EraseOptions) error {
 		return ErrClosed
 	}
 	defer t.unblockClose()
+	// Erase may remove the prepared WAL segment, which deletes rely on when the volume is full.
+	defer wake(t.prepareSignal)
 	e := &erasure{t: t, ctx: ctx, o: o}
 	e.pacer = work.NewPacer(func(worked time.Duration) time.Duration {
 		if t.compactionPressure() > mildPressure {
@@ -247,10 +249,17 @@ func (r *run) hasColdTable() bool {
 	return slices.ContainsFunc(r.files, func(f *tableFile) bool { return f.Cold })
 }
 
-// ensureSpace checks that n bytes can be written, and releases the space reserved for compactions if it is needed.
+// ensureSpace checks that n bytes can be written, and releases preallocated space if it is needed.
 func (e *erasure) ensureSpace(n int64) error {
 	t := e.t
-	if available := t.freeBytes() + t.space.fileBytes.Load(); available < n {
+	if t.freeBytesWithHeadroom() < n {
+		// On a small volume, a preallocated WAL segment may have taken some of the space for compactions.
+		t.log.RemoveIdleSegments()
+		if err := t.log.RemovePreparedSegment(); err != nil {
+			return err
+		}
+	}
+	if available := t.freeBytesWithHeadroom(); available < n {
 		return fmt.Errorf("%w: rewriting the next tables may take %d bytes, and %d are available", ErrNoSpace, n, available)
 	}
 	if t.spaceForCompaction() < n {

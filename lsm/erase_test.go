@@ -174,6 +174,26 @@ func TestEraseOnAFullVolume(t *testing.T) {
 	})
 }
 
+func TestEraseUsesTheSpaceOfUnusedWALSegments(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := fillVolume(t, noise)
+		e := &erasure{t: v.tree}
+		_, err := e.replaceLog()
+		require.NoError(t, err)
+		synctest.Wait()
+		require.NoError(t, v.tree.prepareSegment())
+
+		needed := v.tree.freeBytes() + v.tree.space.fileBytes.Load() + 1
+		require.NoError(t, e.ensureSpace(needed))
+		require.GreaterOrEqual(t, v.tree.freeBytes(), needed)
+		require.ErrorIs(t, e.ensureSpace(2*needed), ErrNoSpace)
+
+		// The WAL must still be able to start its next segment.
+		require.NoError(t, v.tree.Delete(key(0)))
+		require.NoError(t, v.tree.Flush())
+	})
+}
+
 func TestEraseWithDropsCheckpointsAndCrashes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem(1)

@@ -183,6 +183,14 @@ func (t *Tree) freeBytes() int64 {
 	return min(free, unknown)
 }
 
+// freeBytesWithHeadroom returns how many bytes would be free without the headroom file. It holds the file's lock,
+// because a concurrent resize would make it count some bytes twice or not at all.
+func (t *Tree) freeBytesWithHeadroom() int64 {
+	t.space.fileLock <- struct{}{}
+	defer func() { <-t.space.fileLock }()
+	return t.freeBytes() + t.space.fileBytes.Load()
+}
+
 // checkSpaceNow measures the free space and decides whether puts are accepted. It returns the space that a
 // compaction needs, and the spare space beyond all reservations, which may be negative.
 func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
