@@ -17,6 +17,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/lsm/vfs"
 )
 
 // counters sums what the nodes did.
@@ -105,6 +106,19 @@ func quiet(o *kvstore.Options) {
 	o.Partitions = 64
 }
 
+// slowSyncs is like quiet, and adds a delay to each sync of the write-ahead log. On a slow or busy CPU, the log stops
+// yielding to writers, and puts share a sync only if they arrive during the previous one. Without the delay, the number
+// of syncs would then depend on the speed of the disk.
+func slowSyncs(o *kvstore.Options) {
+	quiet(o)
+	o.FS = vfs.Faulty(vfs.OS, func(op vfs.Op) error {
+		if op.Kind == vfs.OpSyncData {
+			time.Sleep(2 * time.Millisecond)
+		}
+		return nil
+	})
+}
+
 // TestPathCost bounds what one call costs three nodes together.
 func TestPathCost(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // with a core for each caller there is nothing to batch
@@ -126,6 +140,7 @@ func TestPathCost(t *testing.T) {
 		quiet(o)
 		o.Sync = kvstore.SyncEvery(time.Second)
 	}
+	unchecked := math.Inf(1)
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // Two collections in a row empty the pools.
 	for _, c := range []struct {
 		name                  string
@@ -133,7 +148,9 @@ func TestPathCost(t *testing.T) {
 		op                    func(*kvstore.DB, int) error
 		writes, calls, allocs float64
 	}{
-		{"synced put", quiet, put, 0.4, 1.1, 0.5},
+		// A synced put needs two cases. Its system calls are stable only with slowSyncs, whose file system allocates.
+		{"synced put", quiet, put, 0.4, unchecked, 0.5},
+		{"synced put with slow syncs", slowSyncs, put, 0.4, 1.1, unchecked},
 		{"unsynced put", lazy, put, 0.35, 0.8, 0.5},
 		{"get at Quorum", quiet, get(kvstore.Quorum), 0.18, 0.36, 1.5},
 		{"get at One", quiet, get(kvstore.One), 0.02, 0.04, 1.5},
