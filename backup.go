@@ -267,7 +267,8 @@ type Bucket interface {
 // parent exists and the node has never archived there.
 //
 // Prefer a path such as /mnt/volume/kv/archive, two levels below the mount point. If the volume is not mounted, the
-// parent is then missing, and a new node reports an error instead of starting an empty archive.
+// parent is then missing, and a new node cannot archive to its local disk by mistake. The node still starts, and
+// warns in its log and status.
 func DirBucket(dir string) Bucket { return &archive.DirBucket{FS: vfs.OS, Path: vfs.Abs(vfs.OS, dir)} }
 
 // An Archive configures continuous backup with point-in-time restore; see docs/backup.md. All nodes need the same

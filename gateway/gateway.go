@@ -37,8 +37,9 @@ type Options struct {
 	Token string
 	// SecondToken is accepted in addition to Token, which allows the token to be rotated.
 	SecondToken string
-	// RequireCertificate requires a verified client certificate, even on loopback. To let health probes reach the
-	// Next handler without a certificate, configure TLS with tls.VerifyClientCertIfGiven.
+	// RequireCertificate requires a verified client certificate, even on loopback. The server's tls.Config must
+	// set ClientCAs and ClientAuth. With tls.VerifyClientCertIfGiven, health probes can reach the Next handler
+	// without a certificate.
 	RequireCertificate bool
 	// Authenticated declares that the service or a proxy has already authenticated every request. Requests are then
 	// served on any address without a Token, and may access all keys regardless of grants.
@@ -59,7 +60,8 @@ type Options struct {
 	// The remaining fields apply only to Listen.
 
 	// TLS enables HTTPS. To authenticate clients by certificate, set TLS.ClientCAs to your own authorities. Then
-	// either set RequireCertificate, or set TLS.ClientAuth to tls.RequireAndVerifyClientCert.
+	// set TLS.ClientAuth either to tls.RequireAndVerifyClientCert, or to tls.VerifyClientCertIfGiven together with
+	// RequireCertificate.
 	TLS *tls.Config
 	// MaxConnections limits the open connections. The default is 2,048, or an eighth of the process's open-file
 	// limit if that is less. At the limit, the connection that has been idle or unauthenticated for longest is
