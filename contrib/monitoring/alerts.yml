@@ -38,7 +38,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} goes down again and again"
-          description: "Its log says why it ends. Look for a limit of memory too."
+          description: "Read the node's log for the cause, and check whether it runs out of memory."
 
       # Nodes that join or leave are not ready for as long as the data moves.
       - alert: KvstoreNodeNotReady
@@ -47,7 +47,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "Its /readyz says why."
+          description: "Request the node's /readyz with a token to see the reason."
 
       - alert: KvstoreMemberDead
         expr: |
@@ -57,7 +57,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A member of {{ $labels.job }} is dead or does not answer"
-          description: "/status names it. Start it or remove it; tombstones pile up meanwhile."
+          description: "Start or remove the member that /status names. Deleted keys are not purged while it is down."
 
       - alert: KvstoreQuorumLost
         expr: kvstore_no_quorum_partitions > 0
@@ -79,7 +79,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "One more failure makes keys of {{ $labels.job }} unavailable"
-          description: "Stop no node. /status shows which member is away or lacks data."
+          description: "Do not stop any node. /status shows which member is down or missing data."
 
       # A node that has always been alone is left in peace; one that is left alone is not.
       - alert: KvstoreTooFewReplicas
@@ -123,7 +123,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has lost data"
-          description: "It heals from the other owners if they are up. Check its disk."
+          description: "Check the node's disk. The node fetches the data from the other replicas if they are up."
 
       # The horizon of a partition stands still while it moves.
       - alert: KvstoreHorizonOld
@@ -149,7 +149,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has lacked data for {{ $value | humanizeDuration }}"
-          description: "Some keys have a replica less meanwhile. Start members that are down; otherwise its log says what it waits for."
+          description: "Some keys are missing a replica. Start any member that is down, or read the node's log for the cause."
 
       # A node of several terabytes needs hours for either of the next two.
       - alert: KvstoreMoveSlow
@@ -182,14 +182,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A change of the members of {{ $labels.job }} is held up"
-          description: "Change.Waiting in /status says what helps."
+          description: "See Change.Waiting in /status for the cause and the remedy."
 
       - alert: KvstoreLogLinesDropped
         expr: increase(kvstore_log_lines_dropped_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} drops log lines"
-          description: "What reads its log is gone or too slow. The node serves as before."
+          description: "Check whether the log collector has stopped or is too slow. Calls are not affected."
 
       - alert: KvstoreArchiveBehind
         expr: kvstore_archive_behind_seconds > 120
@@ -197,7 +197,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The archive of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
-          description: "Newer writes could be lost with all disks. kvctl status says why."
+          description: "Run kvctl status to find the cause. If all disks fail now, the newer writes are lost."
 
       - alert: KvstoreArchiveGap
         expr: time() - (kvstore_archive_last_gap_timestamp_seconds > 0) < 3600
