@@ -2,20 +2,23 @@
 # Extracts the source of a released version into DIR, under the current module path. The default is the newest
 # release. Later versions must stay compatible with its programs and data.
 #
-#   tools/released.sh DIR [VERSION]
+#   tools/released.sh DIR [VERSION or COMMIT]
 #
 # The source comes from the git history. The exit status is 3 if the clone lacks the release's commit.
 set -euo pipefail
-case ${2:-0.6.0} in
+case ${2:-0.7.0} in
 0.1.0) commit=fd5693a ;;
 0.2.0) commit=e582d4f ;;
 0.3.0) commit=802ac3c ;;
 0.4.0) commit=1afa909e ;;
 0.5.0) commit=a66619e4 ;;
 0.6.0) commit=3152836e ;;
+0.7.0) commit=d828dcc2 ;;
 *)
-	echo "there is no release $2" >&2
-	exit 2
+	if ! commit=$(git -C "$(dirname "${BASH_SOURCE[0]}")" rev-parse --quiet --verify --end-of-options "$2^{commit}"); then
+		echo "there is no release or commit $2 in this clone" >&2
+		exit 2
+	fi
 	;;
 esac
 dir=$(cd "${1:?usage: tools/released.sh DIR [VERSION]}" && pwd)

@@ -183,6 +183,8 @@ func (s *surface) fields(at string, tree any) {
 				if _, isProperty := value.(map[string]any); isProperty && strings.HasSuffix(at, " properties") {
 					s.add(at, name)
 				}
+			case "DataBytes":
+				s.add(at, name) // Its keys are the IDs of members, which differ between runs.
 			case "$ref", "name":
 				if strings.HasSuffix(at, " parameters") {
 					s.add(at, filepath.Base(fmt.Sprint(value)))
