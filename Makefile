@@ -25,6 +25,12 @@ sim:
 hunt:
 	nice tools/hunt.sh
 
+# Reports what works worse than in the last release, or than in FROM=commit. docs/internals/upgrades.md explains TO, SEED,
+# SEEDS and PARTS.
+.PHONY: regress
+regress:
+	go run -C tools ./regress -from '$(FROM)' -to '$(TO)' $(SEED:%=-seed %) $(SEEDS:%=-seeds %) $(if $(PARTS),-parts '$(PARTS)')
+
 # Tests every crash point of the engine, and runs the state searches and the rolling upgrade.
 thorough:
 	CI_WHOLE=1 bash .ci/run thorough

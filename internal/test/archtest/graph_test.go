@@ -164,7 +164,7 @@ var graph = map[string]edges{
 	"internal/test/soak":           {tests: []string{".", "internal/test/launch", "lock"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/bridge", "internal/check", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock", "ring", "vclock"}},
-	"internal/test/everyday":       {tests: []string{".", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock", "lsm/vfs", "typed"}},
+	"internal/test/everyday":       {tests: []string{".", "client", "crdt", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock", "lsm/vfs", "typed"}},
 	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
 	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},

@@ -24,7 +24,7 @@ func cache(w *world) workload {
 	w.fill(prefixed("old/"), oldPages, oldPageBytes, kvstore.TTL(warmUp+10*time.Second))
 	return workload{
 		serve: func(r *request) error {
-			return getOrPut(r, "pages/"+r.pick(10*w.scale), time.Second)
+			return getOrPut(r, "pages/"+r.pick(10*w.scale), w.ttl(time.Second))
 		},
 		verify: func() {
 			w.awaitAtMost("bytes of tables", w.tableBytes, oldPages*oldPageBytes/2, reclaimTimeout)
@@ -35,7 +35,7 @@ func cache(w *world) workload {
 // stampede has all callers of a round ask for one page, which has expired since the round before.
 func stampede(w *world) workload {
 	return workload{serve: func(r *request) error {
-		return getOrPut(r, "pages/home", w.pattern.load.every/2)
+		return getOrPut(r, "pages/home", w.ttl(w.pattern.load.every/2))
 	}}
 }
 
@@ -70,7 +70,7 @@ func priceLists(w *world) workload {
 		var missing kvstore.Batch
 		for i, it := range items {
 			if !it.Found() {
-				missing.Put(keys[i], []byte("9.99"), kvstore.TTL(2*time.Second))
+				missing.Put(keys[i], []byte("9.99"), kvstore.TTL(w.ttl(2*time.Second)))
 			}
 		}
 		if missing.Len() == 0 {

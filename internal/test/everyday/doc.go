@@ -2,6 +2,10 @@
 // The other simulations accept a failed or slow call as long as the history is consistent. Here no call may
 // fail, and each pattern has a budget for its latency, messages and disk writes.
 //
+// For tools/regress, the package also runs scenarios whose parameters are drawn from a seed, and reports what it
+// observed. That program builds every file except everyday_test.go against older releases too, back to 0.5.0, so these
+// files use only names that those releases have.
+//
 //	everyday  the test, and the phases of one run
 //	patterns  the table of patterns, with their loads and budgets
 //	world     the cluster, the instances of the service, and the rolling deploy
@@ -13,4 +17,12 @@
 //	groups    workloads that list and delete key groups
 //	hotkeys   workloads that contend for one key or lock
 //	watches   workloads that wait for changes
+//
+// These files serve the comparison of releases:
+//
+//	observe     the test that runs the scenario of a seed
+//	parameters  what a seed draws for any pattern: sizes, timeouts, levels and a disturbance
+//	families    patterns whose workloads are drawn too
+//	sequences   one caller's random sequences of calls, and their answers
+//	calls       the calls of those sequences
 package everyday

@@ -9,22 +9,10 @@ import (
 	"testing"
 
 	"example.com/kvstore/internal/test/effort"
-	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
 var sample = flag.Int("sample", 1, "make about one in `n` of the runs of TestEveryday, chosen by the seed")
-
-func TestMain(m *testing.M) { sim.Main(m) }
-
-// A variant is one of the ways in which every pattern runs.
-type variant struct {
-	name      string
-	useClient bool
-	scale     int // multiplies the callers, the keys and the surrounding data
-	// partitions is Options.Partitions. Only one variant has the default, which costs a CPU-second in each run.
-	partitions int
-}
 
 var variants = []variant{
 	{name: "embedded/usual", scale: 1, partitions: 64},
@@ -61,21 +49,9 @@ func TestEveryday(t *testing.T) {
 	}
 }
 
-// A workload is the code of a service. Only serve is required.
-type workload struct {
-	// boot runs whenever an instance starts, before that instance gets requests.
-	boot func(*instance)
-	// serve handles one request. An error fails the test.
-	serve func(*request) error
-	// event runs beside the steady traffic.
-	event func()
-	// verify checks the store after the steady traffic. It precedes the deploy, since a restart could hide a leak.
-	verify func()
-}
-
 // runPattern measures the steady traffic of a pattern on a new cluster, and then its traffic during a rolling deploy.
 func runPattern(t *testing.T, seed uint64, p pattern, v variant) {
-	w := &world{variant: v, pattern: p}
+	w := &world{variant: v, pattern: p, parameters: usualParameters(seed)}
 	kvtest.Run(t, seed, w.clusterOptions(), func(c *kvtest.Cluster) {
 		defer w.stop()
 		w.start(c)
@@ -95,15 +71,6 @@ func runPattern(t *testing.T, seed uint64, p pattern, v variant) {
 			c.T.Errorf("rolling deploy: the p99 is %v, and its budget is %v", deploy.p99, limit)
 		}
 	})
-}
-
-func (w *world) runSteadyTraffic() {
-	var event sync.WaitGroup
-	if w.workload.event != nil {
-		event.Go(w.workload.event)
-	}
-	w.sendRounds(w.pattern.load)
-	event.Wait()
 }
 
 func (w *world) runTrafficDuringDeploy() {

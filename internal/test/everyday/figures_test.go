@@ -26,6 +26,7 @@ type budget struct {
 type figures struct {
 	requests int
 	failures int
+	mean     time.Duration
 	median   time.Duration
 	p99      time.Duration
 	messages float64
@@ -67,9 +68,14 @@ func (w *world) measure(phase func()) figures {
 	defer w.mu.Unlock()
 	slices.Sort(w.mu.latencies)
 	n := len(w.mu.latencies)
+	var total time.Duration
+	for _, latency := range w.mu.latencies {
+		total += latency
+	}
 	f := figures{
 		requests: n,
 		failures: w.mu.failures,
+		mean:     total / time.Duration(n),
 		median:   w.mu.latencies[n/2],
 		p99:      w.mu.latencies[n*99/100],
 		messages: messages / float64(n),
@@ -94,7 +100,14 @@ func (w *world) noteLatency(latency time.Duration) {
 	w.mu.latencies = append(w.mu.latencies, latency)
 }
 
-// noteError fails the test unless err is nil. It prints only the first errors of a phase, and counts all.
+func (w *world) noteHastyFailure() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.hastyFailures++
+}
+
+// noteError counts a failure unless err is nil. Unless failures are expected, it also fails the test, and prints the
+// first errors of a phase.
 func (w *world) noteError(err error) {
 	if err == nil {
 		return
@@ -102,7 +115,10 @@ func (w *world) noteError(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.mu.failures++
-	if w.mu.failures <= 2 {
+	if w.mu.firstError == nil {
+		w.mu.firstError = err
+	}
+	if !w.expectFailures && w.mu.failures <= 2 {
 		w.cluster.T.Errorf("at %v: %v", w.cluster.Now().Round(ms), err)
 	}
 }

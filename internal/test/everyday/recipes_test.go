@@ -125,7 +125,7 @@ func rateLimit(w *world) workload {
 		if r.oneIn(3) {
 			user = "crawler"
 		}
-		_, err := r.db.Counter("requests/"+user).AddAndGet(r.ctx, 1, kvstore.TTLIfNone(time.Second))
+		_, err := r.db.Counter("requests/"+user).AddAndGet(r.ctx, 1, kvstore.TTLIfNone(w.ttl(time.Second)))
 		return err
 	}}
 }

@@ -8,8 +8,6 @@ import (
 	"strconv"
 	"sync"
 	"time"
-
-	"example.com/kvstore/internal/test/sim"
 )
 
 const (
@@ -25,6 +23,7 @@ type load struct {
 	every   time.Duration // the length of a round
 	within  time.Duration // the start of a round in which its requests arrive; zero means all of it
 	rounds  int           // of steady traffic
+	repeats int           // further requests of each caller, which do wait for the one before, as a worker's do
 }
 
 // perSecond returns a load without bursts.
@@ -35,10 +34,12 @@ func perSecond(requests, seconds int) load {
 // A request is the work that an instance does for one user. It makes one call or a few.
 type request struct {
 	*instance
-	ctx    context.Context
-	id     string // unique in the run
-	round  int
-	random *rand.Rand
+	ctx        context.Context
+	id         string // unique in the run
+	round      int
+	random     *rand.Rand
+	hasty      bool // has the shorter timeout
+	sizeFactor float64
 }
 
 // pick returns one of the first n names of world.fill.
@@ -46,13 +47,22 @@ func (r *request) pick(n int) string { return strconv.Itoa(r.random.IntN(n)) }
 
 func (r *request) oneIn(n int) bool { return r.random.IntN(n) == 0 }
 
-// value returns n incompressible bytes.
+// value returns incompressible bytes, n of them at the usual size.
 func (r *request) value(n int) []byte {
-	value := make([]byte, n)
+	value := make([]byte, 1+int(float64(n-1)*r.sizeFactor))
 	for i := range value {
 		value[i] = byte(r.random.Uint32())
 	}
 	return value
+}
+
+func (w *world) runSteadyTraffic() {
+	var event sync.WaitGroup
+	if w.workload.event != nil {
+		event.Go(w.workload.event)
+	}
+	w.sendRounds(w.pattern.load)
+	event.Wait()
 }
 
 // sendRounds sends all rounds of a load, and waits for the answers.
@@ -67,23 +77,31 @@ func (w *world) sendRounds(l load) {
 // sendUntil sends rounds of a load until done is closed, and waits for the answers.
 func (w *world) sendUntil(l load, done <-chan struct{}) {
 	var pending sync.WaitGroup
-	for !sim.IsClosed(done) {
-		w.sendRound(l, min(l.callers*w.scale, int(maxDeployRate*l.every.Seconds())), &pending)
+	defer pending.Wait()
+	for {
+		select {
+		case <-done:
+			return
+		default:
+			w.sendRound(l, min(l.callers*w.scale, int(maxDeployRate*l.every.Seconds())), &pending)
+		}
 	}
-	pending.Wait()
 }
 
 func (w *world) sendRound(l load, callers int, pending *sync.WaitGroup) {
 	w.rounds++
-	seeds := rand.New(rand.NewPCG(w.cluster.Seed, uint64(w.rounds)))
+	seeds := rand.New(rand.NewPCG(w.trafficSeed, uint64(w.rounds)))
 	for i := range callers {
-		r := &request{id: fmt.Sprint(w.rounds, "-", i), round: w.rounds}
+		r := &request{id: fmt.Sprint(w.rounds, "-", i), round: w.rounds, sizeFactor: w.sizeFactor}
+		r.hasty = w.hastyEvery > 0 && (w.rounds*callers+i)%w.hastyEvery == 0
 		r.random = rand.New(rand.NewPCG(seeds.Uint64(), seeds.Uint64()))
 		arrival := 1 + time.Duration(r.random.Int64N(int64(cmp.Or(l.within, l.every))))
 		pending.Add(1)
 		time.AfterFunc(arrival, func() {
 			defer pending.Done()
-			w.serve(r)
+			for range 1 + l.repeats {
+				w.serve(r)
+			}
 		})
 	}
 	time.Sleep(l.every)
@@ -99,10 +117,19 @@ func (w *world) serve(r *request) {
 	w.inFlight.Add(1)
 	defer w.inFlight.Add(-1)
 
-	ctx, cancel := context.WithTimeout(w.ctx, requestTimeout)
+	timeout := w.timeout
+	if r.hasty {
+		timeout = w.hastyTimeout
+	}
+	ctx, cancel := context.WithTimeout(w.ctx, timeout)
 	defer cancel()
 	r.ctx = ctx
 	began := time.Now()
-	w.noteError(w.workload.serve(r))
+	err := w.workload.serve(r)
 	w.noteLatency(time.Since(began))
+	if r.hasty && err != nil {
+		w.noteHastyFailure()
+		return
+	}
+	w.noteError(err)
 }

@@ -3,6 +3,7 @@ package everyday
 import (
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/lsm/vfs"
@@ -58,4 +59,22 @@ func (v *volume) nextLatency(kind vfs.Kind) (latency time.Duration) {
 		}
 	}
 	return latency
+}
+
+// diskTraffic counts the work of all disks of a cluster.
+type diskTraffic struct {
+	operations atomic.Int64 // reads and syncs
+	readBytes  atomic.Int64
+}
+
+// count is a vfs.Hook.
+func (d *diskTraffic) count(op vfs.Op) error {
+	switch {
+	case op.Kind == vfs.OpRead:
+		d.operations.Add(1)
+		d.readBytes.Add(op.Len)
+	case op.Kind.Syncs():
+		d.operations.Add(1)
+	}
+	return nil
 }

@@ -3,16 +3,19 @@ package everyday
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/client"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
@@ -33,9 +36,33 @@ const (
 	probeInterval = 500 * ms
 )
 
+func TestMain(m *testing.M) { sim.Main(m) }
+
+// A variant is one of the ways in which every pattern runs.
+type variant struct {
+	name      string
+	useClient bool
+	scale     int // multiplies the callers, the keys and the surrounding data
+	// partitions is Options.Partitions. Only one variant has the default, which costs a CPU-second in each run.
+	partitions int
+}
+
+// A workload is the code of a service. Only serve is required.
+type workload struct {
+	// boot runs whenever an instance starts, before that instance gets requests.
+	boot func(*instance)
+	// serve handles one request. An error fails the test.
+	serve func(*request) error
+	// event runs beside the steady traffic.
+	event func()
+	// verify checks the store after the steady traffic. It precedes the deploy, since a restart could hide a leak.
+	verify func()
+}
+
 // A world is a healthy cluster and the service that uses it, for one run of a pattern.
 type world struct {
 	variant
+	parameters
 	pattern  pattern
 	workload workload
 	cluster  *kvtest.Cluster
@@ -43,14 +70,17 @@ type world struct {
 
 	opened   []*kvstore.DB // includes closed nodes, whose metrics still count
 	messages atomic.Int64  // between nodes
-	rounds   int           // of requests, so far
-	inFlight atomic.Int64  // requests
+	disks    diskTraffic
+	rounds   int          // of requests, so far
+	inFlight atomic.Int64 // requests
 
 	mu struct {
 		sync.Mutex
-		serving   []*instance     // oldest first
-		latencies []time.Duration // of the requests of this phase
-		failures  int             // in this phase
+		serving       []*instance     // oldest first
+		latencies     []time.Duration // of the requests of this phase
+		failures      int             // in this phase
+		hastyFailures int             // the failures of requests with the shorter timeout
+		firstError    error
 	}
 }
 
@@ -65,9 +95,10 @@ type instance struct {
 }
 
 // clusterOptions returns the recommended set-up without an archive, and with one spare node for a standby.
+// Further spares join as owners.
 func (w *world) clusterOptions() *kvtest.Options {
 	return &kvtest.Options{
-		Nodes: owners, Spares: 1, MinSync: minSync, MaxSync: maxSync, Stall: time.Minute,
+		Nodes: owners, Spares: 1 + w.joiners, MinSync: minSync, MaxSync: maxSync, Stall: time.Minute,
 		// kvtest asks for the distance once for each message between nodes.
 		Distance: func(_, _ int) time.Duration {
 			w.messages.Add(1)
@@ -76,11 +107,17 @@ func (w *world) clusterOptions() *kvtest.Options {
 		Configure: func(_ int, o *kvstore.Options) {
 			o.Seeds = []string{"n0:1", "n1:1", "n2:1"}
 			o.Expect = owners
-			o.Owners = owners
-			o.Persistent = true
+			if w.joiners == 0 {
+				o.Owners = owners
+				o.Persistent = true
+			}
+			o.MoveBytesPerSecond = w.moveBytesPerSecond
+			o.Read = w.read
+			o.Write = w.write
 			o.Partitions = w.partitions
 			o.MemoryBytes = cmp.Or(w.pattern.memoryBytes, podMemoryBytes)
 			o.FS = vfs.Faulty(o.FS, newVolume(o.Seed).delay)
+			o.FS = vfs.Faulty(o.FS, w.disks.count)
 		},
 	}
 }
@@ -112,7 +149,7 @@ func (w *world) stop() {
 func (w *world) startInstance(i int) {
 	in := &instance{index: i, db: w.cluster.Node(i).DB()}
 	if w.useClient {
-		in.db = w.cluster.Client(nil, 0, 1, 2)
+		in.db = w.cluster.Client(&client.Options{Read: w.read, Write: w.write}, 0, 1, 2)
 	}
 	in.running, in.cancel = context.WithCancel(w.ctx)
 	if w.workload.boot != nil {
@@ -202,7 +239,7 @@ func (w *world) awaitAtMost(what string, quantity func() int, limit int, timeout
 	began := time.Now()
 	for n := quantity(); n > limit; n = quantity() {
 		if time.Since(began) >= timeout {
-			w.cluster.T.Errorf("%s: %d after %v, want at most %d", what, n, timeout, limit)
+			w.noteError(fmt.Errorf("%s: %d after %v, want at most %d", what, n, timeout, limit))
 			return
 		}
 		time.Sleep(timeout / 50)

@@ -1,0 +1,166 @@
+package everyday
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"example.com/kvstore"
+)
+
+// parameters are the circumstances of a run that do not depend on its pattern.
+type parameters struct {
+	// trafficSeed decides the requests. The cluster's seed decides only the timing of networks and disks.
+	trafficSeed uint64
+	sizeFactor  float64
+	ttlFactor   float64
+	read, write kvstore.Consistency
+
+	timeout      time.Duration
+	hastyTimeout time.Duration
+	hastyEvery   int // one in so many callers has hastyTimeout; zero means none
+
+	disturbance        disturbance
+	disturbAfter       time.Duration
+	joiners            int
+	moveBytesPerSecond int64
+
+	// expectFailures makes a failed request a figure instead of a failure of the test.
+	expectFailures bool
+}
+
+// A disturbance is what happens to the cluster during the traffic.
+type disturbance string
+
+const (
+	undisturbed   disturbance = "none"
+	nodesJoin     disturbance = "join"
+	nodeStops     disturbance = "stop"
+	nodeCrashes   disturbance = "crash"
+	rollingDeploy disturbance = "deploy"
+)
+
+// usualParameters returns the parameters for which the budgets hold.
+func usualParameters(seed uint64) parameters {
+	return parameters{trafficSeed: seed, sizeFactor: 1, ttlFactor: 1, timeout: requestTimeout}
+}
+
+// ttl scales the usual TTL of a pattern.
+func (p *parameters) ttl(usual time.Duration) time.Duration { return scaled(usual, p.ttlFactor) }
+
+func scaled(d time.Duration, factor float64) time.Duration {
+	return time.Duration(float64(d) * factor).Round(ms)
+}
+
+// A drawer draws parameters, and records them for the description of the scenario.
+type drawer struct {
+	random *rand.Rand
+	drawn  []string
+}
+
+func (d *drawer) String() string { return strings.Join(d.drawn, " ") }
+
+func record[T any](d *drawer, name string, value T) T {
+	d.drawn = append(d.drawn, fmt.Sprint(name, "=", value))
+	return value
+}
+
+func choose[T any](d *drawer, name string, choices ...T) T {
+	return record(d, name, choices[d.random.IntN(len(choices))])
+}
+
+// logUniform gives each order of magnitude between low and high the same chance.
+func (d *drawer) logUniform(low, high float64) float64 {
+	return low * math.Pow(high/low, d.random.Float64())
+}
+
+func (d *drawer) factor(name string, low, high float64) float64 {
+	return record(d, name, math.Round(100*d.logUniform(low, high))/100)
+}
+
+func (d *drawer) number(name string, low, high int) int {
+	return record(d, name, int(d.logUniform(float64(low), float64(high+1))))
+}
+
+func (d *drawer) duration(name string, low, high time.Duration) time.Duration {
+	return record(d, name, time.Duration(d.logUniform(float64(low), float64(high))).Round(ms))
+}
+
+// drawWorld returns the scenario of a seed, and its description. Consecutive seeds take turns through the families
+// and the patterns, so that few seeds cover them all.
+func drawWorld(seed uint64) (w *world, description string) {
+	d := &drawer{random: rand.New(rand.NewPCG(seed, 1))}
+	w = &world{variant: variant{scale: 1, partitions: 64}, parameters: usualParameters(seed)}
+	w.expectFailures = true
+	turn := seed / 3
+	if seed%3 == 0 {
+		w.pattern = patterns[turn%uint64(len(patterns))]
+		w.scale = d.number("scale", 1, 3)
+		w.ttlFactor = d.factor("ttl-factor", 0.2, 5)
+	} else {
+		w.pattern = families[(seed-turn)%uint64(len(families))](d)
+	}
+	w.useClient = choose(d, "client", false, true)
+	w.sizeFactor = d.factor("size-factor", 0.2, 10)
+	if d.random.IntN(4) == 0 {
+		w.read = choose(d, "read", kvstore.One, kvstore.Quorum, kvstore.All)
+		w.write = choose(d, "write", kvstore.One, kvstore.Quorum, kvstore.All)
+	}
+	w.drawTimeouts(d)
+	w.drawDisturbance(d)
+	return w, w.pattern.name + " " + d.String()
+}
+
+// drawTimeouts draws them around the time that a request is expected to take, where they matter most.
+func (w *world) drawTimeouts(d *drawer) {
+	if d.random.IntN(3) == 0 {
+		return
+	}
+	expected := w.pattern.budget
+	w.timeout = d.duration("timeout", expected.p99, 2*expected.p99)
+	w.hastyTimeout = d.duration("hasty-timeout", expected.median*2/3, expected.p99)
+	w.hastyEvery = d.number("hasty-every", 3, 12)
+}
+
+func (w *world) drawDisturbance(d *drawer) {
+	w.disturbance = choose(d, "disturbance", undisturbed, undisturbed, undisturbed, undisturbed,
+		nodesJoin, nodesJoin, nodesJoin, nodeStops, nodeCrashes, rollingDeploy)
+	if w.disturbance == undisturbed {
+		return
+	}
+	w.disturbAfter = d.duration("after", 50*ms, 2*time.Second)
+	if w.disturbance == nodesJoin {
+		w.joiners = choose(d, "joiners", 1, 2, 3)
+		// A low rate makes the move last as it does in a large store.
+		w.moveBytesPerSecond = int64(d.number("move-rate", 3000, 50_000))
+	}
+}
+
+// disturb must run in the scenario's goroutine.
+func (w *world) disturb() {
+	time.Sleep(w.disturbAfter)
+	switch w.disturbance {
+	case nodesJoin:
+		for i := owners + 1; i <= owners+w.joiners; i++ {
+			w.cluster.Restart(i)
+			w.opened = append(w.opened, w.cluster.Node(i).DB())
+		}
+	case nodeStops:
+		w.drainFirstNode()
+		w.cluster.Stop(0)
+	case nodeCrashes:
+		w.drainFirstNode()
+		w.cluster.Crash(0)
+	case rollingDeploy:
+		w.deploy()
+	}
+}
+
+// drainFirstNode stops the instance that embeds node 0, if there is one.
+func (w *world) drainFirstNode() {
+	if !w.useClient {
+		w.stopOldestInstance()
+	}
+}

@@ -1,0 +1,159 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestIntendedDifferencesAreInTheUpgradeNotes(t *testing.T) {
+	page, err := os.ReadFile("../../docs/upgrading.md")
+	must(t, err)
+	list, err := parseIntended(intendedText)
+	must(t, err)
+	for _, difference := range list {
+		_, notes, _ := strings.Cut(string(page), "\n## From "+difference.release)
+		notes, _, _ = strings.Cut(notes, "\n## ")
+		if !strings.Contains(strings.Join(strings.Fields(notes), " "), difference.reason) {
+			t.Errorf("the notes for upgrading from %s lack %q", difference.release, difference.reason)
+		}
+	}
+}
+
+func TestMalformedDifferencesAreRefused(t *testing.T) {
+	for _, line := range []string{"0.7.0 | test: x", "0.7.0 | test: x | ", "last | test: x | why", "0.7.0 | ( | why"} {
+		if _, err := parseIntended(line); err == nil {
+			t.Errorf("%q was accepted", line)
+		}
+	}
+}
+
+func TestDifferenceExcusesOnlyItsTitleInOlderReleases(t *testing.T) {
+	list, err := parseIntended("0.9.0 | test: . TestA | why")
+	must(t, err)
+	for release, want := range map[string]int{"0.8.0": 1, "0.9.0": 1, "0.10.0": 2} {
+		found := newFindings(t.Output(), list, release)
+		found.add("test: . TestA")
+		found.add("test: . TestAB")
+		if got := found.summarize(); got != want {
+			t.Errorf("from %s: %d regressions, want %d", release, got, want)
+		}
+	}
+}
+
+type figures = map[string]float64
+
+// reporting returns a simulator that cycles through the given results.
+func reporting(results ...figures) simulator {
+	return func(_ context.Context, _ string, _ uint64, timing int, report any) error {
+		*report.(*trafficReport) = trafficReport{Scenario: "s", Figures: results[timing%len(results)]}
+		return nil
+	}
+}
+
+func TestCompareTraffic(t *testing.T) {
+	usual := figures{"messages": 1000}
+	costly := figures{"messages": 2000}
+	crash := func(context.Context, string, uint64, int, any) error { return errors.New("panic") }
+	for _, test := range []struct {
+		name          string
+		before, after simulator
+		want          []string
+	}{
+		{"equal", reporting(usual), reporting(usual), nil},
+		{"cheaper", reporting(costly), reporting(usual), nil},
+		{"dearer", reporting(usual), reporting(costly), []string{"messages in s"}},
+		{"nearly always dearer", reporting(usual), reporting(costly, usual, costly, costly, costly), []string{"messages in s"}},
+		{"unlucky", reporting(usual, costly), reporting(costly, usual), nil},
+		{"one failure", reporting(usual), reporting(figures{"failures": 1}), []string{"failures in s"}},
+		{"dearer because calls succeed", reporting(figures{"failures": 50}), reporting(costly), nil},
+		{"crash", reporting(usual), crash, []string{"the simulation fails"}},
+	} {
+		differences, err := compareTraffic(t.Context(), test.before, test.after, 1)
+		must(t, err)
+		var got []string
+		for _, d := range differences {
+			got = append(got, d.title)
+		}
+		if !slices.Equal(got, test.want) {
+			t.Errorf("%s: found %q, want %q", test.name, got, test.want)
+		}
+	}
+}
+
+func TestFirstDifferenceSeesAnExpiry(t *testing.T) {
+	was := []exchange{{"Put()", "ok", "a until tick 3"}, {"Update()", "ok", "b until tick 3"}}
+	if d, ok := firstDifference(was, was); ok {
+		t.Errorf("equal sequences differ: %s", d.title)
+	}
+	d, _ := firstDifference(was, []exchange{was[0], {"Update()", "ok", "b"}})
+	if want := "Update() on a until tick 3: was ok, then b until tick 3; now ok, then b"; d.title != want {
+		t.Errorf("got %q, want %q", d.title, want)
+	}
+}
+
+const oldTests = `package store
+
+import "testing"
+import "strings"
+
+func expect(t *testing.T, ok bool) {
+	if !ok {
+		t.Fail()
+	}
+}
+
+func peek() int { return hidden }
+
+func TestKept(t *testing.T)     { expect(t, Kept == 1) }
+func TestChanged(t *testing.T)  { t.Run("sub", func(t *testing.T) { expect(t, Changed == 1) }) }
+func TestInternal(t *testing.T) { expect(t, peek() == 1) }
+func TestRenamed(t *testing.T)  { expect(t, strings.Repeat("a", renamed) == "a") }
+func TestNeverPassed(t *testing.T) { t.Fail() }
+`
+
+// The new version changes a public result, and edits its test to match.
+func TestOldTestsFindAnEditedExpectation(t *testing.T) {
+	work, err := filepath.EvalSymlinks(t.TempDir())
+	must(t, err)
+	src := sources{work: work, before: filepath.Join(work, "before"), after: filepath.Join(work, "after")}
+	for name, text := range map[string]string{
+		"before/go.mod":        "module store\n\ngo 1.26\n",
+		"before/store.go":      "package store\n\nvar Kept, Changed, hidden, renamed = 1, 1, 1, 1\n",
+		"before/store_test.go": oldTests,
+		"after/go.mod":         "module store\n\ngo 1.26\n",
+		"after/store.go":       "package store\n\nvar Kept, Changed, hidden = 1, 2, 2\n",
+		"after/store_test.go":  strings.Replace(oldTests, "Changed == 1", "Changed == 2", 1),
+	} {
+		must(t, os.MkdirAll(filepath.Join(work, filepath.Dir(name)), 0o755))
+		must(t, os.WriteFile(filepath.Join(work, name), []byte(text), 0o644))
+	}
+
+	tree, err := mixVersions(src)
+	must(t, err)
+	var report strings.Builder
+	found := newFindings(&report, nil, "0.1.0")
+	must(t, runOldTestsOfModule(t.Context(), src, tree, ".", found))
+	if found.summarize() != 1 || !strings.Contains(report.String(), "WORSE test: . TestChanged/sub\n") {
+		t.Errorf("want one finding, for TestChanged/sub:\n%s", &report)
+	}
+
+	tree, err = mixVersions(src)
+	must(t, err)
+	s, err := prune(t.Context(), src, tree, ".", true)
+	must(t, err)
+	if s.chosen != 1 || s.internal != 1 || s.broken != 1 || s.unedited != 2 {
+		t.Errorf("want only the edited test to be chosen, got %+v", s)
+	}
+}

@@ -1,0 +1,120 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+)
+
+// sources names the temporary copies of the two versions.
+type sources struct {
+	work   string // contains the other directories
+	before string
+	after  string
+}
+
+// everyday returns the directory with the files of the working tree's package everyday that build with any release.
+func (s sources) everyday() string { return filepath.Join(s.work, "everyday") }
+
+// unpack copies all that a run needs, so that the user can go on editing.
+func (s sources) unpack(ctx context.Context, from, to string) error {
+	isPortable := func(name string) bool { return name != "everyday_test.go" }
+	if err := copyTree(s.everyday(), filepath.Join(*repository, everydayDir), isPortable); err != nil {
+		return err
+	}
+	if err := unpackCommit(ctx, s.before, from); err != nil {
+		return err
+	}
+	if to != "" {
+		return unpackCommit(ctx, s.after, to)
+	}
+	return copyWorkingTree(ctx, s.after)
+}
+
+func unpackCommit(ctx context.Context, dir, version string) error {
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	_, err := run(ctx, *repository, "bash", "tools/released.sh", dir, version)
+	return err
+}
+
+// copyWorkingTree copies the files that git does not ignore, including uncommitted changes.
+func copyWorkingTree(ctx context.Context, dir string) error {
+	names, err := run(ctx, *repository, "git", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
+	if err != nil {
+		return err
+	}
+	for name := range strings.SplitSeq(strings.TrimSuffix(names, "\x00"), "\x00") {
+		err := copyFile(filepath.Join(dir, name), filepath.Join(*repository, name))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// copyTree copies the files whose slash-separated relative names are wanted.
+func copyTree(target, source string, wanted func(name string) bool) error {
+	return fs.WalkDir(os.DirFS(source), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() || !wanted(name) {
+			return err
+		}
+		return copyFile(filepath.Join(target, name), filepath.Join(source, name))
+	})
+}
+
+// copyFile skips anything but a regular file, such as a nested repository.
+func copyFile(target, source string) error {
+	info, err := os.Stat(source)
+	if err != nil || !info.Mode().IsRegular() {
+		return err
+	}
+	content, err := os.ReadFile(source)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(target), 0o755); err != nil {
+		return err
+	}
+	return os.WriteFile(target, content, info.Mode().Perm())
+}
+
+var releaseHeading = regexp.MustCompile(`(?m)^## (\d+\.\d+\.\d+)`)
+
+// lastReleaseOf returns the newest release in the changelog of a source tree.
+func lastReleaseOf(tree string) (string, error) {
+	changelog, err := os.ReadFile(filepath.Join(tree, "CHANGELOG.md"))
+	if err != nil {
+		return "", err
+	}
+	heading := releaseHeading.FindSubmatch(changelog)
+	if heading == nil {
+		return "", errors.New("the old version's changelog names no release; compare with 0.5.0 or later")
+	}
+	return string(heading[1]), nil
+}
+
+// goTest runs "go test". With -trimpath, temporary trees share the build cache with each other and with earlier runs.
+func goTest(ctx context.Context, dir string, args ...string) (stdout string, err error) {
+	return run(ctx, dir, "go", append([]string{"test", "-trimpath", "-vet=off"}, args...)...)
+}
+
+// run returns the standard output of a command even if it fails. The error includes the standard error.
+func run(ctx context.Context, dir, program string, args ...string) (stdout string, err error) {
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Dir = dir
+	cmd.Stderr = &stderr
+	output, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("%s: %w\n%s", filepath.Base(program), err, strings.TrimSpace(stderr.String()))
+	}
+	return string(output), err
+}
