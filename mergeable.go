@@ -71,8 +71,8 @@ var (
 // the result with its own copy and applies m.
 //
 // The value keeps its expiry unless m has a TTL. An empty or expired value counts as absent. Removing the last
-// element of a set or the last field of a map deletes the key and its expiry. Removing from an absent key does not
-// create it.
+// element of a set or the last field of a map deletes the key, unless it has an expiry: the empty set or map then
+// stays until it expires. Removing from an absent key does not create it.
 func (db *DB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error {
 	run.GrowStack()
 	_, err := db.mutate(ctx, &coord.Write{Key: key, Mutation: &m}, level)
@@ -239,7 +239,7 @@ func (c Counter) countFromState(s crdt.State, err error) (int64, error) {
 
 // A Set is a set of byte strings that any node can modify. Elements added on either side of a network split are all
 // present when it heals. If an element is added and removed concurrently, the add wins. [DB.Delete] empties a set,
-// and removing the last element deletes its key.
+// and removing the last element deletes its key, unless the key has an expiry.
 //
 // A Set is a cheap handle and caches no data.
 type Set struct{ at crdtLocation }
@@ -322,7 +322,7 @@ func (s Set) askContainsOrFetchSet(ctx context.Context, element string, opts []G
 // A Map is a collection of named fields that any node can modify. Each field is a counter, set or register, and
 // merges concurrent changes independently. A field is identified by its name and kind, so a counter and a set may
 // have the same name. A field is created by its first change, and a set disappears with its last element.
-// Removing the last field deletes the map's key, and with it the expiry.
+// Removing the last field deletes the map's key, unless the key has an expiry.
 //
 // A Map is a cheap handle and caches no data. Each change to a field reads and rewrites the whole map; see
 // [Set.Update].
@@ -345,7 +345,7 @@ func (m Map) Register(name string) Register { return Register{m.at.withField(nam
 // A counter is stored as one subtotal per node. If a node adds to the counter concurrently, its whole subtotal
 // survives the removal. That subtotal may include what nodes counted before they restarted; see [Counter.Add].
 //
-// Removing the last field deletes the map's key, and with it the expiry.
+// Removing the last field deletes the map's key, unless the key has an expiry.
 func (m Map) Remove(ctx context.Context, f crdt.Field, opts ...ChangeOption) error {
 	p := m.at
 	p.field = f

@@ -227,3 +227,24 @@ func TestAdditionsStopAtTheValueLimit(t *testing.T) {
 	require.NoError(t, err)
 	require.InDelta(t, 990, len(it.Value), 10)
 }
+
+// Go calls keep an emptied set until it expires, but Redis clients must find neither the key nor its expiry.
+func TestEmptiedSetWithExpiryIsMissing(t *testing.T) {
+	for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum} {
+		inVirtualTime(t, Options{Write: level}, func(t *testing.T, s *Server, connect func() *wire) {
+			w := connect()
+			for _, way := range waysToEmpty {
+				w.pipe("SADD s a", "EXPIRE s 100")
+				w.pipe(commandsFor(way, "s")...)
+				_, err := s.db.Get(t.Context(), "s")
+				require.ErrorIs(t, err, kvstore.ErrNotFound, way)
+			}
+			for _, create := range []string{"SADD s b", "HSET s f v", "INCR s", "SETNX s v", "APPEND s v"} {
+				require.NoError(t, s.db.Set("s").Add(t.Context(), "a", kvstore.TTL(time.Minute)))
+				require.NoError(t, s.db.Set("s").Remove(t.Context(), "a"))
+				replies := w.pipe("EXISTS s", "TTL s", "KEYS *", create, "TTL s", "DEL s")
+				assert.Equal(t, []string{":0", ":-2", "*0", ":1", ":-1", ":1"}, replies, "%s at %v", create, level)
+			}
+		})
+	}
+}

@@ -265,7 +265,7 @@ func buildSiblingWithNewDot(w *Write, set vclock.Set, now time.Time, newDot dotI
 
 // buildMutatedSibling applies w's mutation to set and returns the new sibling, with its value appended to dst. Removing an
 // item from an absent key yields an ordinary tombstone. Removing a collection's last item yields a tombstone that
-// remembers which items were removed.
+// remembers which items were removed, unless the collection has an expiry.
 func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
 	if w.StrictType && holdsEmptyPlainValue(set, now) {
 		return vclock.Sibling{}, errs.FromCRDTError(w.Key, crdt.ErrMalformed)
@@ -276,19 +276,25 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 	if err != nil {
 		return next, err
 	}
+	next.Deadline = siblings.LatestExpiryMillis(alive)
+	if m.TTL != 0 && (!m.IfNone || next.Deadline == 0) {
+		next.Deadline = now.Add(m.TTL).UnixMilli()
+	}
 	if next.Tombstone {
 		// The tombstone of an emptied set or map remembers which items were removed. If the key has such a
 		// tombstone, the new one must carry that information over. A removal through Paxos need not, because it
 		// leaves the old tombstone in place.
 		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsTombstoneOfEmptiedCollection)
+		// Later additions must inherit the expiry, except after a Redis command, which deletes it with the key.
+		keepsExpiry := next.Deadline != 0 && !w.StrictType
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
 			return vclock.Sibling{Dot: next.Dot, Tombstone: true}, nil
-		case len(alive) == 0, !c.cluster.View().AnyBeforeWatermarks:
+		case len(alive) == 0, !keepsExpiry && !c.cluster.View().AnyBeforeWatermarks:
 			return paxos.NewTombstoneWithPayload(next.Dot, next.Value), nil
 		}
-		// An emptied set or map is normally stored as a tombstone that carries its CRDT state. Some member runs an
-		// older release that would not merge that state, so store an empty live value instead.
+		// Store an empty live value. Either it carries the expiry, or some member runs an older release that would
+		// not merge the CRDT state in a tombstone.
 		next.Tombstone = false
 	}
 	// Merging siblings can push a value over the size limit. Allow changes to such a value as long as they do not
@@ -298,10 +304,6 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 	if growsBeyondLimit || n > store.MaxValueBytes {
 		return vclock.Sibling{}, wording.Errorf("%w: a %v of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d",
 			errs.ValueTooLarge, m.Kind, n, c.cfg.MaxValueBytes)
-	}
-	next.Deadline = siblings.LatestExpiryMillis(alive)
-	if m.TTL != 0 && (!m.IfNone || next.Deadline == 0) {
-		next.Deadline = now.Add(m.TTL).UnixMilli()
 	}
 	return next, nil
 }

@@ -24,7 +24,8 @@ type Write struct {
 	// Mutation, if not nil, is the change to apply to the key's counter, set or map.
 	Mutation *crdt.Mutation
 	// StrictType makes Mutation fail with a type error if a last-writer-wins put has stored an empty value at the
-	// key. By default such a key is treated as absent.
+	// key. By default such a key is treated as absent. Redis commands set it, so it also makes the removal of
+	// the last item delete a key that has an expiry.
 	StrictType bool
 	// SkipOtherValues leaves the key unchanged, instead of applying Mutation, if the key holds a value that is not
 	// a CRDT. An empty value counts as such a value. The option applies only to writes through Paxos.

@@ -19,7 +19,7 @@ func TestSimLastRemovalDeletesTheKey(t *testing.T) {
 		var keys []string
 		for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum} {
 			for i, r := range removals() {
-				if !r.remove.Remove && r.remove.Drop == nil {
+				if r.remove.TTL != 0 || (!r.remove.Remove && r.remove.Drop == nil) {
 					continue
 				}
 				key := fmt.Sprint(level, i)
@@ -70,6 +70,38 @@ func TestSimEmptiedSetMerges(t *testing.T) {
 			require.Equal(t, []string{"new"}, elements, level)
 			require.NoError(t, set.Remove(ctx, "new"))
 			absent(t, db(c, 1), level.String())
+		}
+	})
+}
+
+func TestSimEmptiedCollectionKeepsItsExpiry(t *testing.T) {
+	const ttl = 20 * time.Second
+	sim.Settled(t, &kvtest.Options{Nodes: 4, Configure: replicas(3)}, func(t *testing.T, c *kvtest.Cluster) {
+		awaitWhole(c)
+		for way, kv := range []kvstore.Mutator{db(c, 0), c.Client(nil)} {
+			for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum} {
+				for i, r := range removals() {
+					key := fmt.Sprint(way, level, i)
+					first := r.add
+					if r.remove.TTL == 0 {
+						first.TTL = ttl
+					} else {
+						r.remove.TTL = ttl
+					}
+					require.NoError(t, kv.Mutate(ctx, key, first, kvstore.All))
+					require.NoError(t, kv.Mutate(ctx, key, r.remove, level))
+					emptied, err := db(c, 1).Get(ctx, key, kvstore.All)
+					require.NoError(t, err, key)
+					require.NoError(t, kv.Mutate(ctx, key, r.add, level))
+					refilled, err := db(c, 1).Get(ctx, key, kvstore.All)
+					require.NoError(t, err, key)
+					require.Equal(t, emptied.Expires, refilled.Expires, key)
+				}
+			}
+		}
+		time.Sleep(ttl)
+		for it := range db(c, 0).Scan(ctx) {
+			t.Errorf("a scan finds %v", it)
 		}
 	})
 }

@@ -149,7 +149,7 @@ func changing(k kind, change func(*op, *value)) rule {
 		if v.kind == absent && next.empty() {
 			return answers(done)
 		}
-		if next.empty() {
+		if next.empty() && o.ttl == 0 && !v.expiry.isSet() {
 			return writes(value{}, done)
 		}
 		if o.ttl != 0 && !(o.keepsTTL && v.expiry.isSet()) {
