@@ -76,7 +76,7 @@ func TestSimEmptiedSetMerges(t *testing.T) {
 
 func TestSimEmptiedCollectionKeepsItsExpiry(t *testing.T) {
 	const ttl = 20 * time.Second
-	sim.Settled(t, &kvtest.Options{Nodes: 4, Configure: replicas(3)}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 4, Configure: replicas(3)}, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		for way, kv := range []kvstore.Mutator{db(c, 0), c.Client(nil)} {
 			for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum} {
