@@ -82,6 +82,8 @@ type strongCall struct {
 	// overrunTime is 0 until the user's Update function exceeds its time limit, which costs the call its place in
 	// the queue. It then holds the duration of the latest such run.
 	overrunTime time.Duration
+	// functionWrites is set if the latest run of the user's Update function asked for a change to the key.
+	functionWrites bool
 	// closed is set if the node was closed while the user's Update function ran. Closing does not wait for that
 	// function.
 	closed bool

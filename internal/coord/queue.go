@@ -101,7 +101,7 @@ func (c *strongCall) joinQueueLocked() error {
 		q.wasShared = true
 	}
 	if c.overrunTime > 0 {
-		q.runTime.observe(c.overrunTime)
+		q.runTime.observe(c.overrunTime, c.functionWrites)
 		q.hasRejoined = true
 	}
 	q.calls = append(q.calls, c)
@@ -237,7 +237,7 @@ func (c *strongCall) leaveQueueLocked() (abandoned *paxosBatch) {
 //
 // Closing the node does not wait for the function to return. If it did, a function that closes the node would
 // deadlock.
-func (c *strongCall) runUserFunction(function func()) {
+func (c *strongCall) runUserFunction(function func() (writes bool)) {
 	began := run.Now()
 	left := make(chan struct{})
 	q := c.queue
@@ -259,7 +259,7 @@ func (c *strongCall) runUserFunction(function func()) {
 		took := run.Since(began)
 		stopped := timer.Stop()
 		if stopped {
-			q.runTime.observe(took)
+			q.runTime.observe(took, c.functionWrites)
 		} else {
 			<-left
 			c.overrunTime = took
@@ -267,5 +267,6 @@ func (c *strongCall) runUserFunction(function func()) {
 		// Allow a rerun of the function to block the key for twice as long as this run took.
 		c.lease = max(c.lease, 2*took)
 	}()
-	function()
+	c.functionWrites = false // A function that panics writes nothing.
+	c.functionWrites = function()
 }

@@ -17,19 +17,40 @@ const reorderAbove = maxBatchTime / 5
 // functions. Without a limit, one very slow function would let the next one block the key for too long.
 const maxSharedLease = 4 * time.Second
 
+// Waiting for a slow function only saves the reruns that its write would cause. So functions overlap if more than
+// writeWeight of them write nothing for each one that writes. The limits keep that balance recent.
+const (
+	writeWeight     = 2
+	maxWriteBalance = 2
+	minWriteBalance = -2
+)
+
 // An updateFuncTimeEstimate estimates how long a key's Update functions take. It rises immediately and decays gradually.
-type updateFuncTimeEstimate struct{ nanos atomic.Int64 }
+type updateFuncTimeEstimate struct {
+	nanos atomic.Int64
+	// writeBalance rises with each function that writes, and falls with each slow one that does not.
+	writeBalance atomic.Int32
+}
 
 func (r *updateFuncTimeEstimate) load() time.Duration { return time.Duration(r.nanos.Load()) }
 
-// observe records the run time of a function that has returned.
-func (r *updateFuncTimeEstimate) observe(took time.Duration) {
+// observe records the run time of a function that has returned, and whether its result is a write.
+func (r *updateFuncTimeEstimate) observe(took time.Duration, writes bool) {
 	r.nanos.Store(int64(max(took, r.load()/2)))
+	switch balance := r.writeBalance.Load(); {
+	case writes:
+		r.writeBalance.Store(min(balance+writeWeight, maxWriteBalance))
+	case took >= initialLease:
+		r.writeBalance.Store(max(balance-1, minWriteBalance))
+	}
 }
 
 // hangTimeout returns how long other calls wait for the key's next Update function before they assume that it
 // hangs.
 func (r *updateFuncTimeEstimate) hangTimeout() time.Duration {
+	if r.writeBalance.Load() < 0 {
+		return initialLease
+	}
 	return min(max(2*r.load(), initialLease), maxSharedLease)
 }
 

@@ -234,7 +234,11 @@ func (u *strongUpdate) runUpdateFunc(held vclock.Set, now time.Time) {
 		return
 	}
 	own := cloneValues(held) // The function may modify the values.
-	u.runUserFunction(func() { u.write, u.abort = u.change(own, now) })
+	u.runUserFunction(func() (writes bool) {
+		u.write, u.abort = u.change(own, now)
+		deletesNothing := u.write.Op == OpDelete && len(u.shown) == 0
+		return u.abort == nil && !deletesNothing
+	})
 }
 
 func cloneValues(set vclock.Set) vclock.Set {

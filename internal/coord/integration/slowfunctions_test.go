@@ -63,3 +63,38 @@ func TestSimOverloadedKeyKeepsItsThroughput(t *testing.T) {
 		}
 	})
 }
+
+// Slow functions that write nothing cannot invalidate each other's results, so they do not wait for each other.
+func TestSimSlowFunctionsThatWriteNothingOverlap(t *testing.T) {
+	const work = 500 * time.Millisecond
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		for way, kv := range []kvstore.KV{db(c, 0), c.Client(nil)} {
+			for _, ending := range []string{"fails", "deletes nothing", "fails after a write", "panics after a write"} {
+				key := fmt.Sprint(way, " ", ending)
+				together(30, func(i int) {
+					time.Sleep(time.Duration(i) * work / 4)
+					began := time.Now()
+					defer func() {
+						assert.Contains(t, []any{nil, ending}, recover())
+						assert.Less(t, time.Since(began), 7*work, key)
+					}()
+					_, err := kv.Update(ctx, key, func(kvstore.Item) ([]byte, error) {
+						time.Sleep(work)
+						switch {
+						case ending == "deletes nothing":
+							return nil, kvstore.DeleteKey
+						case ending != "fails" && i == 0:
+							return []byte("page"), nil
+						case ending == "panics after a write":
+							panic(ending)
+						}
+						return nil, errDeclined
+					})
+					if !errors.Is(err, errDeclined) {
+						assert.NoError(t, err, key)
+					}
+				})
+			}
+		}
+	})
+}
