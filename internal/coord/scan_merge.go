@@ -33,9 +33,15 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 			horizon = max(horizon, p.Dot.Stamp)
 		}
 	}
-	// Move a page that includes values to the front, because the merge keeps the first of several equal records.
-	withValues := slices.IndexFunc(pages, func(p scanPage) bool { return !p.omitsValues })
-	pages[0], pages[withValues] = pages[withValues], pages[0]
+	// Move all pages that include values to the front, because the merge keeps the first of several equal records.
+	// One such page is not enough, since a new owner's page may lack the key.
+	withValues := 0
+	for i := range pages {
+		if !pages[i].omitsValues {
+			pages[withValues], pages[i] = pages[i], pages[withValues]
+			withValues++
+		}
+	}
 	someOmitValues := slices.ContainsFunc(pages, func(p scanPage) bool { return p.omitsValues })
 	var r replica.Read
 	var joined replica.Record
