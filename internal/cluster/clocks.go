@@ -129,34 +129,36 @@ func (c *Cluster) IsClockWrong() bool { return c.clocks.wrong.Load() }
 // NowForExpiry returns the time used to evaluate TTLs, which is normally the wall time. A member whose clock is
 // ahead of this node's may already have reported a value as expired. NowForExpiry then skips ahead to that value's
 // expiry time, so that the value does not reappear here.
-func (c *Cluster) NowForExpiry() time.Time { return c.clampToExpiryWatermark(c.wallTime()) }
-
-// wallTime reads the wall clock, and corrects it if it is known to be wrong.
-func (c *Cluster) wallTime() time.Time {
-	if c.IsClockWrong() {
-		return c.life.Clock().Add(time.Duration(c.clocks.offset.Load()))
-	}
-	return c.life.Clock()
-}
-
-// AgreedNowForExpiry returns the time that writes and watches use for TTLs. It is normally the same as
-// NowForExpiry. If the local wall clock jumps by more than MaxClockOffset, the jump is ignored until a majority of
-// the clocks agrees on the new time. So one wrong clock cannot shift an expiry by more than MaxClockOffset
+//
+// If the local wall clock jumps by more than MaxClockOffset, the jump is ignored until a majority of the clocks
+// agrees on the new time. So one wrong clock cannot shift an expiry by more than MaxClockOffset
 // (rule: agreed-expiry).
-func (c *Cluster) AgreedNowForExpiry() time.Time { return c.clampToExpiryWatermark(c.agreedWallTime()) }
+func (c *Cluster) NowForExpiry() time.Time { return c.clampToExpiryWatermark(c.agreedWallTime()) }
+
+// AgreedNowForExpiry is the same as NowForExpiry.
+func (c *Cluster) AgreedNowForExpiry() time.Time { return c.NowForExpiry() }
 
 // agreedWallTime returns the corrected wall time, ignoring any clock jump that a majority has not confirmed yet.
 func (c *Cluster) agreedWallTime() time.Time {
-	wall := c.wallTime()
+	local := c.life.Clock()
+	wall := local
+	if c.IsClockWrong() {
+		wall = local.Add(time.Duration(c.clocks.offset.Load()))
+	}
 	agreed := c.clocks.agreed.Load()
 	if agreed == nil || c.View().Alone() || !defences.AgreedTime {
 		return wall
 	}
-	// Compare the times as integers, because Time.Sub is slow for times without a monotonic reading. Each Paxos
-	// operation runs this code several times.
-	elapsed := run.Since(agreed.At)
-	jump := wall.UnixMicro() - agreed.Time.UnixMicro() - elapsed.Microseconds()
-	if max(jump, -jump) < c.life.MaxClockOffset.Microseconds()/2 {
+	// Each read of a value with a TTL runs this code, so it reuses the system clock's monotonic reading. It also
+	// compares the wall times as integers, because Time.Sub is slow for times without such a reading.
+	var elapsed time.Duration
+	if c.life.SystemClock {
+		elapsed = local.Sub(agreed.At)
+	} else {
+		elapsed = run.Since(agreed.At)
+	}
+	jump := time.Duration(wall.UnixNano()-agreed.Time.UnixNano()) - elapsed
+	if jump.Abs() < c.life.MaxClockOffset/2 {
 		return wall
 	}
 	if t := agreed.Time.Add(elapsed); wall.Sub(t).Abs() > c.life.MaxClockOffset {
