@@ -107,11 +107,11 @@ func (c *clientCall) execute() wire.Reply {
 // call relies on the coordinator's periodic deadline checks.
 func (c *clientCall) needsDeadlineTimer(now time.Time) bool {
 	switch c.q.Op {
-	case wire.Get, wire.Write:
+	case wire.Get:
 		return false
-	case wire.Mutate, wire.Scan:
+	case wire.Write, wire.Mutate, wire.Scan:
 		// If the timeout is short, the client may give up before the coordinator's next periodic deadline check.
-		// The client would then not learn that its mutation is safe to retry, or would lose the items scanned so
+		// The client would then not learn that its write is safe to retry, or would lose the items scanned so
 		// far.
 		return c.timeLeft(now)/marginDivisor < maxMargin
 	}
