@@ -151,7 +151,8 @@ const (
 	// and returns a ConflictError with the current Item. If several callers race to create a key, on any nodes, one
 	// succeeds.
 	//
-	// A condition raises the consistency level of its call to Strong.
+	// A condition raises the consistency level of its call to Strong. If the level needs more than a majority, as
+	// All and EachQuorum do, the call also waits for those owners.
 	IfAbsent ifAbsentOption = 1
 
 	// KeepTTL makes a Put or Update keep the value's current expiry. A TTL in the same call applies only if the key

@@ -112,6 +112,9 @@ func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version
 	defer db.life.Calls.Leave()
 	if w.Level == coord.Strong {
 		run.GrowStack()
+		if w.IsConditional() {
+			w.RequestedLevel = cmp.Or(w.RequestedLevel, coord.Level(db.opts.Write))
+		}
 		if err := db.enableStrongCalls(ctx); err != nil {
 			return Version{}, err
 		}
@@ -189,7 +192,7 @@ var _ Store = (*DB)(nil)
 //
 // Updates of a key run one at a time, and a waiting Update fails with ErrTimeout at its deadline. A slow fn blocks
 // other Updates for up to 100 ms, or 500 ms for a causal Update. If fn runs a second time, it may block them for
-// twice as long as its first run took. If earlier Updates of the key were slow, fn may block others for up to 4 s.
+// twice as long as its first run took. After slow Updates that wrote the key, fn may block others for up to 4 s.
 func (db *DB) Update(ctx context.Context, key string, fn func(Item) ([]byte, error), opts ...PutOption) (Item, error) {
 	w := coord.Write{Key: key}
 	if err := applyOptions(&w, opts); err != nil {
@@ -307,12 +310,20 @@ var _ Toucher = (*DB)(nil)
 // Touch makes the key's value expire ttl from now, without changing the value or its version. It runs at
 // consistency level [Strong]. It returns ErrNotFound if the key is deleted or has expired, and ErrConflict if the
 // key has siblings. Siblings that are counters, sets or maps are merged instead, and the result has a new version.
+//
+// If Options.Write needs more than a majority, Touch also waits for those owners, unless they are known to be down.
 func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
+	return db.touch(ctx, key, ttl, Default)
+}
+
+// touch implements Touch. A remote client passes its own default level for writes.
+func (db *DB) touch(ctx context.Context, key string, ttl time.Duration, level Consistency) error {
 	run.GrowStack()
 	var w coord.Write // A composite literal would double the size of the stack frame.
 	w.Op = coord.OpUpdate
 	w.Key = key
 	w.Touch = true
+	w.Level = coord.Level(level)
 	if err := applyOptions(&w, []PutOption{TTL(ttl)}); err != nil {
 		return err
 	}
@@ -324,6 +335,7 @@ func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
 // incompatible with Strong.
 func checkStrongOptions(w *coord.Write) error {
 	if w.IsConditional() {
+		w.RequestedLevel = w.Level
 		w.Level = coord.Strong
 	}
 	switch {

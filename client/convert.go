@@ -72,10 +72,27 @@ func checkValueSize(value []byte) error {
 func newRequest[Option any](op wire.Op, key string, value []byte, opts []Option, level kvstore.Consistency) (q wire.Request, err error) {
 	call, err := kvstore.CallOf(opts)
 	q.Op = op
+	if call.IfAbsent || call.IfUnchanged != nil {
+		// CallOf reports Strong for any condition, but the node must know whether to wait for more owners.
+		for _, o := range opts {
+			if explicit, ok := any(o).(kvstore.Consistency); ok {
+				level = cmp.Or(explicit, level)
+			}
+		}
+		call.Level = levelForCondition(level)
+	}
 	if err == nil {
 		q.RequestEntry, err = newRequestEntry(key, value, &call, level)
 	}
 	return q, err
+}
+
+// levelForCondition returns the level to send with a conditional write. It leaves Default for the node to resolve.
+func levelForCondition(level kvstore.Consistency) kvstore.Consistency {
+	if level == kvstore.Default || coord.Level(level).MayExceedMajority() {
+		return level
+	}
+	return kvstore.Strong
 }
 
 // foundItem is an empty item for which Found returns true. Copying it is cheaper than calling kvstore.NewItem.

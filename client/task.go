@@ -68,7 +68,11 @@ func isLocalLevel(l coord.Level) bool { return l == coord.LocalOne || l == coord
 
 // do performs a call that consists of a single request, with retries.
 func (c *Client) do(ctx context.Context, opName string, q *wire.Request, p *wire.Reply) error {
-	t, err := c.beginTask(ctx, opName, q.Key, q.Level)
+	level := q.Level
+	if level == coord.Default && q.IsConditional() {
+		level = coord.Strong
+	}
+	t, err := c.beginTask(ctx, opName, q.Key, level)
 	if err != nil {
 		return err
 	}

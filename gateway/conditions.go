@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/web"
 )
 
@@ -136,17 +137,17 @@ func (c *call) preconditionOption() kvstore.WriteOption {
 var errPrecondition = errors.New("the precondition is false")
 
 // writeConditionally executes a PUT or DELETE with preconditions. Simple preconditions become kvstore.IfAbsent or
-// kvstore.IfUnchanged. All others are evaluated inside an atomic Update.
+// kvstore.IfUnchanged. All others are evaluated inside an atomic Update, if a majority is enough.
 func (c *call) writeConditionally(value []byte) (version kvstore.Version, err error) {
 	deletes := c.r.Method == http.MethodDelete
 	condition := c.preconditionOption()
 	putOptions := putOrDeleteOptions[kvstore.PutOption](&c.params)
 	var it kvstore.Item
 	switch {
-	case condition != nil && deletes:
-		err = c.handler.kv.Delete(c.ctx, c.key, condition)
 	case condition != nil:
-		version, err = c.handler.kv.Put(c.ctx, c.key, value, append(putOptions, condition)...)
+		version, err = c.putOrDeleteIf(condition, value)
+	case c.mayNeedMoreThanMajority():
+		return c.readAndWriteIfUnchanged(value)
 	default:
 		var wrote kvstore.Item
 		wrote, err = c.handler.kv.Update(c.ctx, c.key, func(current kvstore.Item) ([]byte, error) {
@@ -174,6 +175,47 @@ func (c *call) writeConditionally(value []byte) (version kvstore.Version, err er
 	// Report an unknown outcome, because status 412 would promise that nothing was written. The precondition is
 	// false now, but an earlier attempt of this Update passed it and may have taken effect.
 	return version, kvstore.NewConflictError(it, kvstore.Unknown)
+}
+
+func (c *call) putOrDeleteIf(condition kvstore.WriteOption, value []byte) (kvstore.Version, error) {
+	if c.r.Method == http.MethodDelete {
+		return kvstore.Version{}, c.handler.kv.Delete(c.ctx, c.key, condition, c.level)
+	}
+	return c.handler.kv.Put(c.ctx, c.key, value, append(putOrDeleteOptions[kvstore.PutOption](&c.params), condition)...)
+}
+
+// mayNeedMoreThanMajority reports whether the request's level, or else the node's default, is one such as All.
+func (c *call) mayNeedMoreThanMajority() bool {
+	level := c.level
+	if db, ok := bridge.Observed(c.handler.kv).(*kvstore.DB); ok && level == kvstore.Default {
+		level = db.Settings().Write
+	}
+	return level == kvstore.All || level == kvstore.EachQuorum || level > kvstore.AtLeast(2)
+}
+
+// maxConditionalWrites limits how often one request loses the race for its key before it reports the conflict.
+const maxConditionalWrites = 64
+
+// readAndWriteIfUnchanged evaluates the preconditions on the current item, and writes only if that item is still
+// current. An Update cannot do this at a level such as All, where it is atomic only under LastWriterWins.
+func (c *call) readAndWriteIfUnchanged(value []byte) (kvstore.Version, error) {
+	it, err := c.handler.kv.Get(c.ctx, c.key, kvstore.Strong)
+	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
+		return kvstore.Version{}, err
+	}
+	for attempt := 1; c.satisfiesIfMatch(it) && c.satisfiesIfNoneMatch(it); attempt++ {
+		var condition kvstore.WriteOption = kvstore.IfAbsent
+		if it.Found() {
+			condition = kvstore.IfUnchanged(it.Version)
+		}
+		version, err := c.putOrDeleteIf(condition, value)
+		conflict, refused := errors.AsType[*kvstore.ConflictError](err)
+		if !refused || kvstore.OutcomeOf(err) != kvstore.NotApplied || attempt == maxConditionalWrites {
+			return version, err
+		}
+		it = conflict.Item
+	}
+	return kvstore.Version{}, c.rejectFailedPrecondition(it)
 }
 
 // rejectFailedPrecondition sets the ETag header to the item's current tag, and returns a 412 error.

@@ -70,7 +70,7 @@ func (k *lockKey) put(ctx context.Context, token uint64, condition kvstore.PutOp
 	if k.note != "" {
 		value = append(append(value, '\n'), k.note...)
 	}
-	return k.kv.Put(ctx, k.name, value, condition, kvstore.TTL(k.ttl))
+	return k.kv.Put(ctx, k.name, value, condition, kvstore.Strong, kvstore.TTL(k.ttl))
 }
 
 // decodeValue parses a value written by put. For any other value it returns nil and 0.
@@ -102,7 +102,7 @@ func (k *lockKey) isOwnRenewal(it kvstore.Item, token uint64) bool {
 func (k *lockKey) deleteIfOwned(ctx context.Context, condition kvstore.DeleteOption) (alreadyLost bool, err error) {
 	unanswered := 0
 	for attempt := 0; ; attempt++ {
-		err := k.kv.Delete(ctx, k.name, condition)
+		err := k.kv.Delete(ctx, k.name, condition, kvstore.Strong)
 		found, refused := conflictingItem(err)
 		if kvstore.OutcomeOf(err) == kvstore.Unknown {
 			unanswered++
@@ -139,10 +139,10 @@ func (k *lockKey) checkKVSupportsConditions(ctx context.Context) error {
 	}
 	probe := k.nameWithSuffix(".lock-probe")
 	never := kvstore.IfUnchanged(kvstore.NewVersion(1))
-	_, put := k.kv.Put(ctx, probe, k.nextUniqueValueHeader(0), never, kvstore.TTL(k.ttl))
+	_, put := k.kv.Put(ctx, probe, k.nextUniqueValueHeader(0), never, kvstore.Strong, kvstore.TTL(k.ttl))
 	deleted := put
 	if put == nil || errors.Is(put, kvstore.ErrConflict) {
-		deleted = k.kv.Delete(ctx, probe, never)
+		deleted = k.kv.Delete(ctx, probe, never, kvstore.Strong)
 	}
 	switch {
 	case put == nil || deleted == nil:

@@ -124,7 +124,7 @@ func (o *overflowQueue) deleteArrivalCounterIfIdle(ctx context.Context, counter 
 		return false
 	}
 	if err == nil {
-		err = o.lock.kv.Delete(ctx, o.arrivalCounterKey(), kvstore.IfUnchanged(counter.Version))
+		err = o.lock.kv.Delete(ctx, o.arrivalCounterKey(), kvstore.IfUnchanged(counter.Version), kvstore.Strong)
 	}
 	newer, _ := conflictingItem(err)
 	return !newer.Found()

@@ -32,6 +32,15 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 	if err != nil {
 		return vclock.Version{}, w.newQuorumFailure().ErrorWithCause(err)
 	}
+	if w.RequestedLevel.MayExceedMajority() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline)
+		defer cancel()
+		w.Level = c.levelOfConditionalWrite(w)
+		if err := c.readRepairIfLevelAll(ctx, w); err != nil {
+			return vclock.Version{}, withOpName(w.Op, err)
+		}
+	}
 	if refusal := c.precheckCondition(ctx, w); refusal != nil {
 		return vclock.Version{}, refusal
 	}
@@ -54,6 +63,28 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 	}
 	session.FromContext(ctx).MarkVersionSeen(w.Key, vclock.Version{Past: out.wrote.History})
 	return paxos.VersionOf(*out.wrote), nil
+}
+
+// levelOfConditionalWrite returns w.RequestedLevel, or Strong if the majority that Paxos reaches is enough.
+//
+// Touch takes no level, so its caller could not lower a default such as All. It therefore keeps working with a
+// majority while owners are down.
+func (c *Coordinator) levelOfConditionalWrite(w *Write) Level {
+	level := w.RequestedLevel
+	v := c.cluster.View()
+	if v == nil {
+		return level
+	}
+	partition := v.Partition(unsafeKeyBytes(w.Key))
+	if level > AtLeast && int(level-AtLeast) <= replica.Majority(len(v.Ring.Owners(partition))) {
+		return Strong
+	}
+	if w.Touch {
+		if _, _, err := chooseTargets(v, partition, &QuorumFailure{Op: w.Op, Key: w.Key, Level: level}, nil); err != nil {
+			return Strong
+		}
+	}
+	return level
 }
 
 // markSeenInSession records that the session in ctx has seen the given values of key, and returns them as a record.

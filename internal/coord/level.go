@@ -121,6 +121,10 @@ func (c Level) NeedsMajority(owners int) bool {
 	return c == Quorum || c == All || c == EachQuorum || c == Strong
 }
 
+// MayExceedMajority reports whether there are clusters in which this consistency level needs both a majority and
+// further owners.
+func (c Level) MayExceedMajority() bool { return c == All || c == EachQuorum || c > AtLeast+2 }
+
 // isLocal reports whether the level counts only the owners in this node's data centre.
 func (c Level) isLocal() bool { return c == LocalOne || c == LocalQuorum }
 

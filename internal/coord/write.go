@@ -18,6 +18,9 @@ type Write struct {
 	Op, Key string
 	Value   []byte
 	Options
+	// RequestedLevel is the level that a conditional write had before it was raised to Strong. If it needs more than a
+	// majority, the write also waits for those owners.
+	RequestedLevel Level
 	// Causal makes the write replace only the values included in the version Options.Seen. Concurrent values remain
 	// as siblings.
 	Causal bool

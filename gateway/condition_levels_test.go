@@ -1,0 +1,37 @@
+package gateway
+
+import (
+	"testing"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/kvtest"
+)
+
+func TestPreconditionsKeepTheLevel(t *testing.T) {
+	o := &kvtest.Options{
+		Distance: func(from, to int) time.Duration { return time.Duration(max(from, to)/2) * 40 * time.Millisecond },
+		Configure: func(i int, o *kvstore.Options) {
+			if i == 1 {
+				o.Write = kvstore.All
+			}
+		},
+	}
+	kvtest.Run(t, 1, o, func(cl *kvtest.Cluster) {
+		cl.Settle()
+		time.Sleep(time.Minute)
+		distant := caller{cl.T, Handler(cl.Node(2).DB(), nil)}
+		for node, target := range []string{"/kv/k?level=all", "/kv/k"} {
+			near := caller{cl.T, Handler(cl.Node(node).DB(), nil)}
+			near.want(412, "PUT "+target, "v", "If-Match: *")
+			near.want(204, "PUT "+target, "v", "If-None-Match: *")
+			distant.want(200, "GET /kv/k?level=one", "")
+			near.want(204, "DELETE "+target, "", "If-Match: *")
+			distant.want(404, "GET /kv/k?level=one", "")
+			near.want(204, "PUT "+target, "v", `If-None-Match: "other"`)
+			tag := distant.want(200, "GET /kv/k?level=one", "").Header().Get("ETag")
+			near.want(204, "DELETE "+target, "", "If-Match: "+tag)
+			distant.want(404, "GET /kv/k?level=one", "")
+		}
+	})
+}
