@@ -31,7 +31,8 @@ const maxImmediateRetries = 3
 // watch if kv is a kvstore.Watcher, and otherwise poll up to eight times a second.
 //
 // Under overload, the queue can grow until waiters time out just before their turns. Waiters far from the head then
-// leave the queue up to two seconds before their deadlines, so that the rest can be served.
+// leave the queue up to two seconds before their deadlines, so that the rest can be served. Waiters with longer
+// timeouts keep their places.
 //
 // ttl is how long the lock stays taken after its holder has died. A holder keeps the lock through a pause or an
 // outage of up to ttl/3, and the nodes' clocks must agree to within ttl/3. Ten seconds or more suit most uses.
@@ -310,9 +311,13 @@ func (c *contender) didWriteReachNode(err error) bool {
 // abandonAcquire undoes the contender's writes and leaves the queue. It returns err, wrapped with the outcome of the whole
 // call.
 func (c *contender) abandonAcquire(ctx context.Context, err error) error {
-	c.markOverloadIfTurnMissed(ctx)
+	timedOut := ctx.Err() == context.DeadlineExceeded
+	deadline, _ := ctx.Deadline()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout-c.cleanupSpent)
 	defer cancel()
+	if timedOut && c.hasMissedTurn(ctx) {
+		c.queue.missedTurnAfter = deadline.Sub(c.began)
+	}
 	mayStayLocked := false
 	if c.mayHoldLock {
 		// Delete the lock's key even if it seems absent, because this contender's write may have reached a minority

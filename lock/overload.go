@@ -20,18 +20,62 @@ const (
 	// protectedWaiters is the number of waiters at the head of a queue that keep their places under overload.
 	// Waiters behind them leave early to shorten the queue.
 	protectedWaiters = 4
+	// missedTurnsForOverload is how many waiters in a row must miss their turns before a queue counts as overloaded.
+	// A single deadline can fall into a hand-over by chance.
+	missedTurnsForOverload = 3
 )
 
-// isOverloaded reports whether the queue has an overload mark that has not yet expired.
-func (f queueFlags) isOverloaded() bool { return run.Now().UnixMilli() < f.overloadedUntil }
+// An overloadMark says that a queue is too long for waiters with a certain timeout. To shorten the queue, those that
+// are still far back give up their places shortly before their deadlines.
+type overloadMark struct {
+	// untilMillis is the Unix time at which the mark expires.
+	untilMillis int64
+	// timeoutMillis is the timeout that has proved too short.
+	timeoutMillis int64
+}
 
-// markOverloadIfTurnMissed marks the queue as overloaded if this waiter was once far from the head of the queue,
-// and timed out close to it. Such a queue is moving but too long. Other timeouts prove nothing, since a short
-// deadline or a slow holder can cause them. The change is stored only when the waiter leaves the queue.
-func (c *contender) markOverloadIfTurnMissed(ctx context.Context) {
-	if ctx.Err() == context.DeadlineExceeded && c.wasFarFromHead && c.queue.waitersAhead < protectedWaiters {
-		lifetime := min(run.Since(c.began), maxOverloadDuration)
-		c.queue.overloadedUntil = run.Now().Add(lifetime).UnixMilli()
+func (m overloadMark) isActive() bool { return run.Now().UnixMilli() < m.untilMillis }
+
+// appliesTo reports whether the queue is too long for a waiter with the given timeout. It allows some slack, because
+// callers with equal timeouts spend different shares of them before they call Acquire.
+func (m overloadMark) appliesTo(timeout time.Duration) bool {
+	return m.isActive() && timeout.Milliseconds() <= m.timeoutMillis+m.timeoutMillis/16
+}
+
+// merge replaces m if the other mark lasts longer.
+func (m *overloadMark) merge(other overloadMark) {
+	if other.untilMillis > m.untilMillis {
+		*m = other
+	}
+}
+
+// hasMissedTurn reports whether a waiter that has timed out came from far back to the head of the queue, and leaves
+// the lock unused. Other timeouts waste none of the lock's time, so a shorter queue would not serve more callers.
+func (c *contender) hasMissedTurn(ctx context.Context) bool {
+	if !c.wasFarFromHead || c.queue.waitersAhead >= protectedWaiters {
+		return false
+	}
+	if c.mayHoldLock {
+		return true
+	}
+	// Keep most of the time for leaving the queue, which must not depend on the lock's key being available.
+	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout/4)
+	defer cancel()
+	_, err := c.kv.Get(ctx, c.name, kvstore.Quorum)
+	return err != nil
+}
+
+// recordEndOfWait updates the flags that the waiter stores as it leaves the queue.
+func (q *queue) recordEndOfWait() {
+	switch {
+	case q.gotLock:
+		q.missedTurns = 0
+	case q.missedTurnAfter > 0:
+		q.missedTurns++
+		if q.missedTurns >= missedTurnsForOverload {
+			until := run.Now().Add(min(q.missedTurnAfter, maxOverloadDuration))
+			q.overload.merge(overloadMark{until.UnixMilli(), q.missedTurnAfter.Milliseconds()})
+		}
 	}
 }
 
@@ -53,7 +97,8 @@ func (c *contender) timeToLeaveOverloadedQueue(ctx context.Context) (leaveAt tim
 // shouldLeaveOverloadedQueue reports whether the waiter should leave an overloaded queue now, because it is far from the head
 // and its deadline is near.
 func (c *contender) shouldLeaveOverloadedQueue(ctx context.Context) bool {
-	if !c.queue.isOverloaded() || c.queue.waitersAhead < protectedWaiters {
+	deadline, _ := ctx.Deadline()
+	if !c.queue.overload.appliesTo(deadline.Sub(c.began)) || c.queue.waitersAhead < protectedWaiters {
 		return false
 	}
 	at, ok := c.timeToLeaveOverloadedQueue(ctx)
@@ -84,5 +129,5 @@ func (c *contender) leaveQueueAndWaitUntilEmpty(ctx context.Context) error {
 // shouldInheritOverloadFlag reports whether this waiter should mark its queue as overloaded. A lock with many
 // waiters has a chain of queues, and the overload flag spreads from each queue to the next.
 func (c *contender) shouldInheritOverloadFlag() bool {
-	return c.queueAhead.isOverloaded() && !c.queue.isOverloaded()
+	return c.queueAhead.overload.isActive() && !c.queue.overload.isActive()
 }

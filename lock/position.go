@@ -145,6 +145,7 @@ func (p *queuePosition) leaveInBackground(ctx context.Context) <-chan struct{} {
 	if !p.queue.mayBeListed {
 		return nil
 	}
+	p.queue.gotLock = true
 	left := make(chan struct{})
 	go func() {
 		defer close(left)

@@ -68,7 +68,7 @@ func (c *contender) awaitEarlierWaiters(ctx context.Context) (shouldTryLock bool
 		return false
 	}
 	if c.shouldInheritOverloadFlag() {
-		q.overloadedUntil = c.queueAhead.overloadedUntil
+		q.overload = c.queueAhead.overload
 		c.joinOrRenewQueue(ctx)
 		return false
 	}

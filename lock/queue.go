@@ -2,9 +2,11 @@ package lock
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -31,8 +33,11 @@ const (
 	queueHeader = "queue for "
 	// These strings are appended to the first line of a queue's value, one for each flag that is set. Older
 	// releases ignore them.
-	servingFlag    = " serving"
-	rebuiltFlag    = " rebuilt"
+	servingFlag = " serving"
+	rebuiltFlag = " rebuilt"
+	missedFlag  = " missed="
+	timeoutFlag = " timeout="
+	// overloadedFlag must come last, because version 0.7.0 takes the rest of the line for its number.
 	overloadedFlag = " overloaded-until="
 	// queueSuffix follows the lock's name in the keys of all its queues.
 	queueSuffix = ".lock-queue"
@@ -74,6 +79,10 @@ type queue struct {
 	// renewedAt is when this waiter last tried to renew the queue's TTL. Reaching the head of the queue counts as a
 	// renewal, because the waiter ahead renews the TTL as it leaves.
 	renewedAt time.Time
+	// gotLock is set once this waiter has taken the lock.
+	gotLock bool
+	// missedTurnAfter is this waiter's timeout if it has missed its turn, and otherwise 0.
+	missedTurnAfter time.Duration
 
 	// mayHaveOverflow is set if this queue may have filled up, sending later waiters to the overflow queue. This
 	// queue's key is then kept even when empty, because new callers take a missing key to mean that nobody waits.
@@ -90,10 +99,9 @@ type queueFlags struct {
 	// rebuilt means that the queue has been purged of dead waiters: its entries were dropped, and the live waiters
 	// had to rejoin.
 	rebuilt bool
-	// overloadedUntil is the time, in Unix milliseconds, until which the queue counts as too long. A waiter sets it
-	// if it has advanced from far back, but times out near the head. To shorten the queue, waiters that are still
-	// far back then give up their places shortly before their deadlines.
-	overloadedUntil int64
+	// missedTurns counts the waiters that have timed out beside a free lock since one last took it.
+	missedTurns int64
+	overload    overloadMark
 }
 
 // A queueEntry represents one waiter. Waiters are served in ascending order of ticket.
@@ -149,7 +157,8 @@ func (q *queue) updatePosition(it kvstore.Item) {
 	flags := decodeFlags(it)
 	q.serving = q.serving || flags.serving
 	q.rebuilt = q.rebuilt || flags.rebuilt || (q.listed && offset < 0)
-	q.overloadedUntil = max(q.overloadedUntil, flags.overloadedUntil)
+	q.missedTurns = flags.missedTurns
+	q.overload.merge(flags.overload)
 	q.listed = offset >= 0
 	if q.listed {
 		wasBehind := q.waitersAhead > 0
@@ -292,6 +301,7 @@ func (q *queue) leave(ctx context.Context) (emptied bool) {
 		}
 		// Load the queue's current header flags, so that this write preserves them.
 		q.updatePosition(it)
+		q.recordEndOfWait()
 		emptied = len(entries) == 1
 		return slices.Delete(entries, i, i+1), nil
 	})
@@ -334,9 +344,11 @@ func (q *queue) encode(entries []queueEntry) []byte {
 	if q.rebuilt {
 		value = append(value, rebuiltFlag...)
 	}
-	if q.isOverloaded() {
-		value = append(value, overloadedFlag...)
-		value = strconv.AppendInt(value, q.overloadedUntil, 10)
+	if q.missedTurns > 0 {
+		value = fmt.Append(value, missedFlag, q.missedTurns)
+	}
+	if q.overload.isActive() {
+		value = fmt.Append(value, timeoutFlag, q.overload.timeoutMillis, overloadedFlag, q.overload.untilMillis)
 	}
 	for _, e := range entries {
 		value = e.appendLine(value)
@@ -358,18 +370,32 @@ func isQueue(it kvstore.Item) bool {
 func decodeFlags(it kvstore.Item) queueFlags {
 	header, _, _ := bytes.Cut(it.Value, newline)
 	flags := queueFlags{
-		serving: bytes.Contains(header, []byte(servingFlag)),
-		rebuilt: bytes.Contains(header, []byte(rebuiltFlag)),
+		serving:     bytes.Contains(header, []byte(servingFlag)),
+		rebuilt:     bytes.Contains(header, []byte(rebuiltFlag)),
+		missedTurns: decodeNumericFlag(header, missedFlag),
 	}
-	if _, number, ok := bytes.Cut(header, []byte(overloadedFlag)); ok {
-		until, err := strconv.ParseInt(string(number), 10, 64)
-		// Ignore a time too far in the future. A writer with a fast clock could otherwise keep the queue marked as
-		// overloaded for too long.
-		if err == nil && until <= run.Now().Add(2*maxOverloadDuration).UnixMilli() {
-			flags.overloadedUntil = until
-		}
+	// Ignore a time too far in the future. A writer with a fast clock could otherwise keep the queue marked as
+	// overloaded for too long.
+	until := decodeNumericFlag(header, overloadedFlag)
+	if until != 0 && until <= run.Now().Add(2*maxOverloadDuration).UnixMilli() {
+		// Version 0.7.0 stores no timeout, and means all waiters.
+		flags.overload = overloadMark{until, cmp.Or(decodeNumericFlag(header, timeoutFlag), math.MaxInt32)}
 	}
 	return flags
+}
+
+// decodeNumericFlag returns the number that follows flag in a queue's header, or 0 if there is none.
+func decodeNumericFlag(header []byte, flag string) int64 {
+	_, rest, found := bytes.Cut(header, []byte(flag))
+	if !found {
+		return 0
+	}
+	digits, _, _ := bytes.Cut(rest, []byte(" "))
+	n, err := strconv.ParseInt(string(digits), 10, 64)
+	if err != nil {
+		return 0
+	}
+	return n
 }
 
 // decodeQueue returns the entries of a queue, and none for a key without a value.

@@ -1,7 +1,9 @@
 package lock_test
 
 import (
+	"bytes"
 	"context"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -10,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
@@ -49,6 +52,13 @@ func TestWithdrawnWaitersTakeIdleLockAfterOverload(t *testing.T) {
 			waiters.add(t, within(t, timeout), db, i)
 			time.Sleep(arrivalGap)
 		}
+		// Timeouts behind a slow holder leave no mark, so set one as version 0.7.0 would.
+		time.Sleep(5 * time.Second)
+		_, err := db.Update(ctx, name+".lock-queue", func(it kvstore.Item) ([]byte, error) {
+			mark := fmt.Appendf(nil, " overloaded-until=%d\n", time.Now().Add(6*time.Second).UnixMilli())
+			return bytes.Replace(it.Value, []byte("\n"), mark, 1), nil
+		}, kvstore.KeepTTL)
+		require.NoError(t, err)
 		<-release
 		require.NoError(t, holder.Release(ctx))
 		waiters.Wait()
@@ -84,5 +94,58 @@ func TestTimeoutsEndAfterBriefOverload(t *testing.T) {
 		t.Logf("%d turns in %v, with the last timeout after %v", turns.Load(), time.Since(began), last)
 		require.Positive(t, last, "the long turn must cause a timeout")
 		require.Less(t, last, 4*time.Second)
+	})
+}
+
+// countTimeoutsOfWorkers lets 20 workers take turns of 100 ms, so that each waits a little over 2 s of the 3 s that it
+// allows. The 25th turn takes longer by delay.
+func countTimeoutsOfWorkers(t *testing.T, c *kvtest.Cluster, delay time.Duration) int64 {
+	end := time.Now().Add(12 * time.Second)
+	var turns, timeouts atomic.Int64
+	var workers sync.WaitGroup
+	for i := range 20 {
+		workers.Go(func() {
+			for time.Now().Before(end) {
+				l, err := lock.Acquire(within(t, 3*time.Second), c.Node(i%3).DB(), name, ttl)
+				if err != nil {
+					timeouts.Add(1)
+					continue
+				}
+				if turns.Add(1) == 25 {
+					time.Sleep(delay)
+				}
+				time.Sleep(100 * time.Millisecond)
+				assert.NoError(t, l.Release(ctx))
+			}
+		})
+		time.Sleep(20 * time.Millisecond)
+	}
+	workers.Wait()
+	return timeouts.Load()
+}
+
+func TestShortTimeoutsDoNotFailPatientWaiters(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		var hasty sync.WaitGroup
+		for range 3 {
+			hasty.Go(func() {
+				for range 6 {
+					time.Sleep(500 * time.Millisecond)
+					if l, err := lock.Acquire(within(t, 2*time.Second), c.Node(0).DB(), name, ttl); err == nil {
+						assert.NoError(t, l.Release(ctx))
+					}
+				}
+			})
+		}
+		assert.Zero(t, countTimeoutsOfWorkers(t, c, 0))
+		hasty.Wait()
+	})
+}
+
+func TestSlowHolderFailsOnlyTheWaitersThatItDelaysTooLong(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		timeouts := countTimeoutsOfWorkers(t, c, 1100*time.Millisecond)
+		require.Positive(t, timeouts)
+		require.LessOrEqual(t, timeouts, int64(3))
 	})
 }
