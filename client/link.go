@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"sync"
@@ -51,9 +52,9 @@ func (l *link) reconnectLoop() {
 			l.route.health.unresponsive.Store(true)
 		}
 		// The poll has failed, but the connection may still deliver replies to other calls. Close it only if it is
-		// broken or leads to the wrong cluster.
+		// broken, or leads to the wrong cluster or node.
 		lost := errs.IsAny(err, transport.ErrDown, transport.ErrClosed) && !errors.Is(err, transport.ErrLeaving)
-		if lost || errors.Is(err, transport.ErrWrongCluster) {
+		if lost || errs.IsAny(err, transport.ErrWrongCluster, errWrongNode) {
 			peer.Close()
 			lost = true
 		}
@@ -85,6 +86,9 @@ func (l *link) pollClusterLayout(peer *transport.Peer) error {
 		if err = cmp.Or(err, a.transportErr, a.Err); err != nil {
 			return err
 		}
+		if err := l.withdrawIfWrongNode(peer.Remote()); err != nil {
+			return err
+		}
 		q.Number = a.Number
 		if a.Body != nil || l.route == nil {
 			var layout wire.ClusterLayout
@@ -100,6 +104,46 @@ func (l *link) pollClusterLayout(peer *transport.Peer) error {
 		l.route.health.recordReply(monotonicNow())
 		peer.Ping()
 	}
+}
+
+var errWrongNode = errors.New("the address leads to another node")
+
+// withdrawIfWrongNode returns errWrongNode if the link should be dialed again because its name was stale. It first
+// takes the link out of the routing table, and gives the calls in flight time to finish.
+func (l *link) withdrawIfWrongNode(remote transport.Identity) error {
+	if remote.Addr == l.addr || remote.Addr == "" {
+		return nil
+	}
+	wasInUse := l.route != nil
+	l.mu.Lock()
+	wrong := l.leadsToWrongNodeLocked(remote)
+	if wrong {
+		// Clear the route under the same lock, so that two links to one node do not both give way.
+		l.route = nil
+	}
+	l.mu.Unlock()
+	if !wrong {
+		return nil
+	}
+	err := fmt.Errorf("%w, %q; if that lasts, check what it resolves to", errWrongNode, remote.Node)
+	if wasInUse {
+		l.updateAndPublishRoutes(func() { l.err = err })
+		l.life.SleepUnlessStopped(heartbeatTimeout)
+	}
+	return err
+}
+
+// leadsToWrongNodeLocked reports whether the link has a member's address, and the client can do without the other node
+// that answers there. Calls are routed by node ID, so the only connection to a member is useful under any address.
+func (l *link) leadsToWrongNodeLocked(remote transport.Identity) bool {
+	return slices.ContainsFunc(l.mu.links, func(other *link) bool {
+		r := other.route
+		if other == l || other.lane != l.lane || r == nil || !slices.Contains(r.Addrs, l.addr) {
+			return false
+		}
+		isMember := l.mu.ring == nil || l.mu.ring.Index(remote.Node) >= 0
+		return r.Node == remote.Node || (r.Ready && !isMember)
+	})
 }
 
 // A replyChan receives the reply to one request. It has capacity 1.

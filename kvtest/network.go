@@ -22,7 +22,13 @@ func (c *Cluster) Partition(groups ...[]int) {
 // Cut drops every message from one node to another, in that direction only.
 func (c *Cluster) Cut(fromNode, toNode int) { c.net.Cut(c.nodes[fromNode].name, c.nodes[toNode].name) }
 
-// Heal restores all network links that Partition, Cut or CutClients has broken.
+// Redirect simulates a stale name: new connections to the address of node reach toNode instead. It lasts until Heal
+// is called, or node is redirected to itself. Open connections are not affected.
+func (c *Cluster) Redirect(node, toNode int) {
+	c.net.Redirect(c.nodes[node].addr, c.nodes[toNode].addr)
+}
+
+// Heal undoes Partition, Cut, CutClients and Redirect.
 func (c *Cluster) Heal() {
 	c.net.Heal()
 	for _, n := range c.nodes {

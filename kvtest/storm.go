@@ -25,6 +25,7 @@ type faultInjector struct {
 // Storm injects random faults for the given duration:
 //   - nodes crash, stop, freeze and restart
 //   - partitions and one-way cuts appear and heal, and a node's links flap
+//   - the name of a node that is down leads to another node
 //   - clocks jump and drift within Options.MaxClockOffset
 //   - disks become slow
 //   - occasionally all nodes lose power at once
@@ -79,6 +80,10 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 			c.Crash(i)
 			return "crash"
 		}
+		if next := (i + 1) % len(c.nodes); c.nodes[i].needsRestart() && c.nodes[next].Runs() {
+			c.Redirect(i, next)
+			return "stale name"
+		}
 	case p < 17:
 		if s.flapsLeft == 0 && s.mayDisruptNode(i) {
 			s.flapping = i
@@ -93,7 +98,7 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 	case p < 45:
 		for j := range c.nodes {
 			if k := (i + j) % len(c.nodes); c.nodes[k].needsRestart() {
-				c.Restart(k)
+				s.restart(k)
 				break
 			}
 		}
@@ -132,6 +137,12 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 		return "freeze"
 	}
 	return ""
+}
+
+// restart starts node i, and makes its name lead to it again.
+func (s *faultInjector) restart(i int) {
+	s.c.Redirect(i, i)
+	s.c.Restart(i)
 }
 
 // toggleFlappingNode disconnects or reconnects the flapping node, if there is one.
@@ -176,7 +187,7 @@ func (s *faultInjector) powerCycleAllNodes() {
 	time.Sleep(time.Duration(s.Int64N(int64(time.Second))))
 	for i, n := range s.c.nodes {
 		if n.needsRestart() {
-			s.c.Restart(i)
+			s.restart(i)
 		}
 	}
 }

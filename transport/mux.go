@@ -32,6 +32,9 @@ type MuxConfig struct {
 	Pings bool
 	// Compress reports whether to compress large messages for a peer. See Config.Compress.
 	Compress func(other Identity) bool
+	// VerifyPeer, if not nil, is called when a connection that was dialed to addr opens. An error has the effect of
+	// [Peer.Disconnect], though messages that were queued during the dial may still arrive. It must not block.
+	VerifyPeer func(addr string, remote Identity) error
 	// Seed makes the jitter of redials reproducible.
 	Seed uint64
 	// Clients, GetClientCAs, AsClient and Token configure client authentication, as in [Config].

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sync"
@@ -56,6 +57,7 @@ type Network struct {
 		sent      map[Link]uint64
 		outside   map[string]bool
 		cut       map[Link]bool
+		redirects map[string]string // from the dialed address to the one that answers
 		// groups maps node names to their side of a network partition. Unlisted nodes are in group 0. It is nil if
 		// there is no partition.
 		groups map[string]int
@@ -78,6 +80,7 @@ func NewNetwork(o *NetworkOptions) *Network {
 	n.mu.sent = make(map[Link]uint64)
 	n.mu.outside = make(map[string]bool)
 	n.mu.cut = make(map[Link]bool)
+	n.mu.redirects = make(map[string]string)
 	return n
 }
 
@@ -114,12 +117,21 @@ func (n *Network) Partition(groups ...[]string) {
 	}
 }
 
-// Heal ends the partition and all cuts.
+// Redirect makes new connections to addr reach the endpoint at target, as a stale DNS answer would. It lasts until
+// Heal is called, or addr is redirected to itself. Open connections are not affected.
+func (n *Network) Redirect(addr, target string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.mu.redirects[addr] = target
+}
+
+// Heal ends the partition, and all cuts and redirects.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.groups = nil
 	clear(n.mu.cut)
+	clear(n.mu.redirects)
 }
 
 // isLinkCut reports whether Cut or Partition currently blocks l.
@@ -268,7 +280,7 @@ func (e *memEndpoint) Dial(addr string, h Handler) Conn {
 		}
 	})
 	n.mu.Lock()
-	target := n.mu.endpoints[addr]
+	target := n.mu.endpoints[cmp.Or(n.mu.redirects[addr], addr)]
 	n.mu.Unlock()
 	if target == nil {
 		n.o.Schedule(n.o.Now(), func() { c.closeWithError(errRefused, false) })

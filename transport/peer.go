@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"errors"
 	"sync"
 	"sync/atomic"
@@ -159,6 +160,19 @@ func (p *Peer) Close() {
 	p.m.removePeer(p)
 }
 
+// Disconnect closes the peer's open connection, if any, and treats it as a failed dial: the address is dialed again
+// with growing backoff, and until then Err wraps reason.
+func (p *Peer) Disconnect(reason error) {
+	l := p.link.Load()
+	if l == nil || !l.open.Load() {
+		return
+	}
+	p.mu.Lock()
+	p.mu.attempt = max(p.mu.attempt, l.attempts)
+	p.mu.Unlock()
+	l.reject(reason)
+}
+
 // markClosed marks the peer as closed and stops redialing.
 func (p *Peer) markClosed() {
 	p.mu.Lock()
@@ -242,6 +256,8 @@ type peerConn struct {
 	// attempts is the number of redials that it took to open this connection. It is guarded by p.mu.
 	attempts int
 	openedAt time.Time // guarded by p.mu
+	// rejection is the reason why this side has closed a working connection. It is guarded by p.mu.
+	rejection error
 
 	// holdingWrites is set while outgoing writes are delayed until a batch of replies has been delivered. The
 	// callers' next requests can then be sent in one system call. Only the connection's reader goroutine accesses
@@ -255,10 +271,23 @@ type peerConn struct {
 	longestBulkTimeout atomic.Int64
 }
 
-func (pc *peerConn) Opened(Conn) {
+func (pc *peerConn) reject(reason error) {
+	pc.p.mu.Lock()
+	pc.rejection = reason
+	pc.p.mu.Unlock()
+	pc.c.Close()
+}
+
+func (pc *peerConn) Opened(c Conn) {
 	pc.open.Store(true)
 	pc.receivedSinceSweep.Store(true)
 	p := pc.p
+	if verify := p.m.cfg.VerifyPeer; verify != nil {
+		if err := verify(p.addr, c.Remote()); err != nil {
+			pc.reject(err)
+			return
+		}
+	}
 	needsBulk := p.hadBulk.Swap(false)
 	if needsBulk {
 		pc.bulk.getOrDial(p)
@@ -348,7 +377,7 @@ func (pc *peerConn) Closed(_ Conn, err error) {
 	p.mu.Lock()
 	p.mu.awaitingRedial = true
 	if !p.mu.closed {
-		p.mu.err = wrapErrDown(err)
+		p.mu.err = wrapErrDown(cmp.Or(pc.rejection, err))
 	}
 	p.down.Store(true)
 	p.link.Store(nil)

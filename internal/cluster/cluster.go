@@ -176,6 +176,7 @@ func (c *Cluster) openTransport() (err error) {
 		Arrived:      m.maybeReportInboundConn,
 		Incognito:    m.shouldHideClusterID,
 		NameOf:       func(addr string) string { return m.seeds.tlsServerNameFor(addr, c.cfg.Policy.Owners > 0) },
+		VerifyPeer:   c.refuseWrongMember,
 		Pings:        true,
 		Compress:     c.cfg.shouldCompress,
 		Limits: transport.Limits{

@@ -15,6 +15,7 @@
 //	other clusters   handling seeds and peers that belong to another cluster     foreign.go
 //	predecessor      checking before a restore that the old cluster has stopped  predecessor.go
 //	duplicates       two processes that claim to be one member                   duplicate.go
+//	stale names      redialing an address that has led to the wrong node         wrongnode.go
 //	ErrAbandoned     starting over when all nodes with data have stopped         rejoin.go
 //	clocks           detecting a wrong wall clock                                clocks.go, clockquery.go
 //	watermark        sharing which TTLs have expired, despite clock skew         watermark.go

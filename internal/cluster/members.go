@@ -259,6 +259,7 @@ func (m *membership) tick() error {
 	m.retryMemberListRequests(now)
 	if m.isGossiping() && !now.Before(m.gossip.Next()) {
 		m.tickGossip(now)
+		m.cluster.View().disconnectWrongNodes()
 		m.cluster.clocks.pollClocks()
 		m.askSeedForEpoch()
 		m.cluster.store.SetExpiredValueCutoff(m.expiryCutoffForCompaction())

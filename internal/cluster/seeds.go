@@ -401,6 +401,10 @@ func (m *membership) answerReachabilityQuery(r *transport.Request) {
 		r.Reply([]byte{replica.Reached}, nil)
 	case id.Node != "":
 		r.Reply([]byte{replica.Unreached}, fmt.Appendf(nil, "node %q answers there", id.Node))
+		if id.Addr != r.From.Addr {
+			// The sender's name may have been stale when it was dialed.
+			p.Disconnect(newWrongNodeError(id))
+		}
 	case err != nil:
 		r.Reply([]byte{replica.Unreached}, []byte(disconnectReason(err)))
 	default:

@@ -59,6 +59,7 @@ var faults = []fault{
 	{"crash", 1, 2 * time.Second, redial, process, crash},
 	{"crash at any step", 1, 50 * time.Millisecond, redial, process, crashAtStep},
 	{"restart", 1, time.Second, redial, process, restart},
+	{"stale name", 2, 4 * time.Second, redial, process, staleName},
 	{"power cut", 1, time.Second, redial, process, powerCut},
 	{"slow disk", 1, 2 * time.Second, instant, process, slowDisk},
 	{"uneven disks", 1, 10 * time.Second, 0, latency, unevenDisks},
@@ -203,6 +204,17 @@ func crashAtStep(s *sim, h *harm) func() {
 func restart(s *sim, h *harm) func() {
 	s.Stop(h.nodes[0])
 	return func() { s.Restart(h.nodes[0]) }
+}
+
+// staleName restarts a node. While it is down, its name leads to another node.
+func staleName(s *sim, h *harm) func() {
+	node := h.nodes[0]
+	s.Redirect(node, oneOf(s.dice, s.Running()...).Index)
+	s.Stop(node)
+	return func() {
+		s.Redirect(node, node)
+		s.Restart(node)
+	}
 }
 
 func powerCut(s *sim, h *harm) func() {
