@@ -51,5 +51,5 @@ func (v *View) disconnectWrongNodes() {
 }
 
 func newWrongNodeError(remote transport.Identity) error {
-	return fmt.Errorf("node %q answers there; if that lasts, check what the address resolves to", remote.Node)
+	return fmt.Errorf("node %q answers there", remote.Node)
 }
