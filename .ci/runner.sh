@@ -11,8 +11,8 @@ run_all() {
 		# Use a pipeline instead of a background job, so that Ctrl-C stops both lists of steps.
 		run_steps 5 "${computing[@]}" >"$work/computing" | run_steps 0 "${waiting[@]}"
 		cat "$work/computing"
-		run_steps 0 test
-		set -- "${computing[@]}" "${waiting[@]}" test
+		run_steps 0 costs test
+		set -- "${computing[@]}" "${waiting[@]}" costs test
 	fi
 	for step in "$@"; do
 		[[ -e $work/$step.ok ]] || failed+=("$step")

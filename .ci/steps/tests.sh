@@ -23,7 +23,15 @@ step_thorough() {
 	local packages
 	packages=$(packages_with 'effort\.(ChooseByLevel|SkipInQuickRun|IsThoroughRun)' ./... | longest_first)
 	[[ $CI_WHOLE ]] || packages=$(grep -vE "$searched" <<<"$packages")
-	show env KVSTORE_THOROUGH=1 go test -vet=off -count=1 -timeout 20m -skip '^TestSim[A-Z]' $packages
+	show env KVSTORE_THOROUGH=1 go test -vet=off -count=1 -timeout 20m -skip "^TestSim[A-Z]|$cost_tests" $packages
+}
+
+cost_tests='^Test(Path|Hint)Cost$'
+
+# step_costs counts the system calls and allocations of a call. The counts depend on the machine and its load, so a
+# plain `go test` skips these tests, and no other step runs beside them.
+step_costs() {
+	show go test -vet=off -count=1 -run "$cost_tests" ./internal/test/nodetest
 }
 
 # step_test runs the test command from the README. It runs last, so that its results end the log.

@@ -119,8 +119,17 @@ func slowSyncs(o *kvstore.Options) {
 	})
 }
 
+// skipInPlainRun keeps a test whose counts depend on the machine from failing a user's "go test ./...".
+func skipInPlainRun(t *testing.T) {
+	t.Helper()
+	if !effort.IsThoroughRun() && !effort.IsAnyFlagSet("test.run") {
+		t.Skip("its counts depend on the machine; runs with -run, as in 'bash .ci/run costs'")
+	}
+}
+
 // TestPathCost bounds what one call costs three nodes together.
 func TestPathCost(t *testing.T) {
+	skipInPlainRun(t)
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // with a core for each caller there is nothing to batch
 	value, keys := make([]byte, 100), make([]string, 1000)
 	for i := range keys {
@@ -174,6 +183,7 @@ func TestPathCost(t *testing.T) {
 
 // TestHintCost bounds the allocations of a put that leaves a hint.
 func TestHintCost(t *testing.T) {
+	skipInPlainRun(t)
 	if effort.Race {
 		t.Skip("pools drop what they hold")
 	}
