@@ -4,7 +4,8 @@
 #
 #   tools/released.sh DIR [VERSION or COMMIT]
 #
-# The source comes from the git history. The exit status is 3 if the clone lacks the release's commit.
+# The source comes from the git history. The exit status is 3 if the clone lacks the release's commit, and callers
+# then skip their checks. If CI is set, the status is 1 instead, so that a shallow clone cannot pass unchecked.
 set -euo pipefail
 case ${2:-0.7.0} in
 0.1.0) commit=fd5693a ;;
@@ -25,7 +26,8 @@ dir=$(cd "${1:?usage: tools/released.sh DIR [VERSION]}" && pwd)
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
-	echo "the released version, commit $commit, is not in the history of this clone" >&2
+	echo "the released version, commit $commit, is not in the history of this clone; run git fetch --unshallow" >&2
+	[[ -z ${CI-} ]] || exit 1
 	exit 3
 fi
 git archive "$commit" | tar -x -C "$dir"

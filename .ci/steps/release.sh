@@ -7,7 +7,7 @@ step_released() {
 	make_work
 	mkdir "$work/released"
 	tools/released.sh "$work/released" || status=$?
-	((status != 3)) || return 0 # Skip the step in a clone without history.
+	((status != 3)) || return 0 # Outside CI, skip the step in a clone without history.
 	((status == 0))
 	show go build -C tools -o "$work/apidiff" golang.org/x/exp/cmd/apidiff
 	for dir in . contrib/resp contrib/s3 contrib/telemetry; do
