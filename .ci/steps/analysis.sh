@@ -11,6 +11,17 @@ step_format() {
 	fi
 }
 
+# step_workflows checks the GitHub workflows with actionlint, which comes from conda-forge unless it is installed.
+step_workflows() {
+	local tools=${XDG_CACHE_HOME:-$HOME/.cache}/kvstore-workflow-tools
+	if ! command -v actionlint >/dev/null && [[ ! -e $tools/complete ]]; then
+		rm -rf "$tools"
+		show micromamba create -q -y -p "$tools" -c conda-forge actionlint
+		touch "$tools/complete"
+	fi
+	PATH=$PATH:$tools/bin show actionlint .github/workflows/*.yml
+}
+
 step_vet() {
 	show go vet ./...
 	show go vet "$tags,replayable" $(tagged)
