@@ -31,6 +31,12 @@ hunt:
 regress:
 	go run -C tools ./regress -from '$(FROM)' -to '$(TO)' $(SEED:%=-seed %) $(SEEDS:%=-seeds %) $(if $(PARTS),-parts '$(PARTS)')
 
+# Repeats and shuffles the tests of changed packages on a busy CPU. PKG="./lsm ./cmd/kvctl" or PKG=all selects other
+# packages, and COUNT=5 replaces the 100 runs. tools/stress.sh lists more variables. Failures are saved in stress/.
+.PHONY: stress
+stress:
+	tools/stress.sh
+
 # Tests every crash point of the engine, and runs the state searches and the rolling upgrade.
 thorough:
 	CI_WHOLE=1 bash .ci/run thorough
