@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"iter"
 	"slices"
 
@@ -57,7 +56,7 @@ func (c *Client) Plan(ctx context.Context, change kvstore.Change) (kvstore.Plan,
 		err = c.do(ctx, "", &q, &p)
 	}
 	plan, err := decodeJSONReply[kvstore.Plan](&p, err)
-	if err == nil && change.KeepReplicas && plan.Replicas == 0 {
+	if err == nil && change.KeepReplicas && !supportsKeepReplicas(&plan) {
 		return kvstore.Plan{}, errKeepReplicasUnsupported
 	}
 	return plan, err
@@ -87,23 +86,6 @@ func (n Node) Change(ctx context.Context, change kvstore.Change) iter.Seq2[kvsto
 	}
 }
 
-// checkSupportsKeepReplicas returns an error if the node is so old that it would ignore Change.KeepReplicas. Such a
-// node is recognized by leaving Plan.Replicas unset.
-func (n Node) checkSupportsKeepReplicas(ctx context.Context) error {
-	var p wire.Reply
-	t, r, err := n.prepareCall(ctx)
-	if err == nil {
-		err = t.sendAndReceive(r, &wire.Request{Op: wire.Plan, RequestEntry: wire.RequestEntry{Value: []byte("{}")}}, &p)
-	}
-	plan, err := decodeJSONReply[kvstore.Plan](&p, err)
-	if err == nil && plan.Replicas == 0 {
-		err = errKeepReplicasUnsupported
-	}
-	return err
-}
-
-var errKeepReplicasUnsupported = errs.Invalidf("the node runs version 0.2.0, which does not know {Change.KeepReplicas|--keep-replicas}; upgrade the members first")
-
 // AbortChange cancels the membership changes in progress. It requires administrator rights. See
 // [kvstore.DB.AbortChange].
 func (c *Client) AbortChange(ctx context.Context) error {
@@ -118,10 +100,8 @@ func (c *Client) Upgrade(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if s.Epoch > 0 && s.Format == 0 {
-		// This node reports no cluster format version, which means that it predates the Upgrade request.
-		return fmt.Errorf("%w: format 3 can begin only when all members run a version later than 0.2.0; upgrade %s, and any other that is older",
-			errs.NotReady, s.NodeID)
+	if err := checkSupportsUpgrade(&s); err != nil {
+		return err
 	}
 	return n.runToCompletion(ctx, wire.Upgrade, "")
 }

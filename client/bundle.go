@@ -99,10 +99,15 @@ func (b *writeBundlingState) isAllowed() bool {
 // Other writes go to the key's first replica. This lets conditional writes queue there instead of competing. It
 // also keeps writes at weaker consistency levels in order.
 func canAnyOwnerCoordinate(e *wire.RequestEntry) bool {
-	if e.HasConditionOrKeepTTL() || e.Replaces || e.Sloppy {
+	if needsFirstOwner(&e.Options) {
 		return false
 	}
 	return e.Level == coord.Default || e.Level == coord.Quorum
+}
+
+// needsFirstOwner reports whether an option ties a write to its key's first owner, whatever its consistency level.
+func needsFirstOwner(o *coord.Options) bool {
+	return o.IsConditional() || o.KeepTTL || o.Replaces || o.Sloppy
 }
 
 // mayChooseAnyReplica reports whether the client may send a call to any owner of its key. A client that uses

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 
 	"example.com/kvstore/internal/base/group"
@@ -9,13 +8,10 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// shortReadsOfOlderNodes is how many multi-key reads a node up to version 0.6.0 runs concurrently for one connection.
-const shortReadsOfOlderNodes = 4
-
 // bundleWeightOfMultiKeyRead returns the weight of a multi-key read in a bundle. A bundle is full with as many reads as the node
 // runs concurrently, because further reads would wait there while other nodes are idle.
 func (r *route) bundleWeightOfMultiKeyRead() int32 {
-	return max(maxBundleWeight/cmp.Or(r.ShortReads, shortReadsOfOlderNodes), 1)
+	return max(maxBundleWeight/r.maxShortReads(), 1)
 }
 
 // runBundledRead is like runWithRetries, but for a short multi-key read. Any owner of the given key hash must be

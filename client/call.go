@@ -10,7 +10,6 @@ import (
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
-	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"
@@ -137,10 +136,8 @@ func (c *Client) recycleCall(k *call) {
 // sendAndReceive sends q over r and stores the reply in p. It returns the error in the reply, or the reason why no reply
 // arrived.
 func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
-	if !r.Watches && (q.Level == coord.Strong || q.HasConditionOrKeepTTL()) {
-		// Only nodes of version 0.2.0 or older lack watches. Such a node would reject this request as malformed.
-		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older",
-			errs.NotReady, r.Node)
+	if !r.supportsStrongCalls() && needsStrongCallSupport(&q.Options) {
+		return strongCallsUnsupportedError(r.Node)
 	}
 	t.client.bundling.disableIfWeakConsistency(q)
 	if !q.Op.IsWrite() {

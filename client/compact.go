@@ -2,11 +2,8 @@ package client
 
 import (
 	"context"
-	"errors"
-	"fmt"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/wire"
 )
 
@@ -22,10 +19,8 @@ func (c *Client) Compact(ctx context.Context, progress func(kvstore.CompactProgr
 		}
 		return true
 	})
-	if errors.Is(p.Err, errs.Invalid) && !errors.Is(p.Err, ErrDenied) {
-		// A Compact request has no arguments that could be invalid, so this error means that the node is too old to
-		// know the operation.
-		err = fmt.Errorf("%w: member %s runs an older release, which cannot compact; upgrade it first", errs.NotReady, n.id)
+	if isUnknownOperation(p.Err) {
+		err = compactUnsupportedError(n.id)
 	}
 	return decodeJSONReply[kvstore.CompactResult](&p, err)
 }

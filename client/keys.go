@@ -3,9 +3,7 @@ package client
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"example.com/kvstore"
@@ -123,9 +121,8 @@ func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutatio
 	t.addSession(&q)
 	return t.runBundledIfPossible(&q, func(r *route) error {
 		err := t.sendAndReceive(r, &q, p)
-		if errors.Is(err, errs.Invalid) && strings.Contains(err.Error(), "unknown format") {
-			return fmt.Errorf("%w: the version of node %s cannot let a counter, set or map expire, or return the result of a change; upgrade it",
-				errs.NotReady, r.Node)
+		if isUnknownMutationFormat(err) {
+			return mutationUnsupportedError(r.Node)
 		}
 		return err
 	})

@@ -2,10 +2,7 @@ package client
 
 import (
 	"context"
-	"errors"
-	"fmt"
 
-	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/usage"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/wire"
@@ -38,9 +35,6 @@ func (c *Client) Usage(ctx context.Context, o *report.UsageOptions) (report.Usag
 	})
 }
 
-var errReportsUnsupported = fmt.Errorf("%w: the nodes that answer run version 0.6.0 or older, which has no reports; upgrade them",
-	errs.NotReady)
-
 // requestReport sends q to any node, and tries the other nodes if the first runs a release that does not support
 // the request.
 func (c *Client) requestReport(ctx context.Context, q *wire.Request, p *wire.Reply) error {
@@ -48,9 +42,8 @@ func (c *Client) requestReport(ctx context.Context, q *wire.Request, p *wire.Rep
 	if err != nil {
 		return err
 	}
-	isUnknown := func(err error) bool { return errors.Is(err, errs.Invalid) && !errors.Is(err, ErrDenied) }
 	err = t.runWithRetries(func(r *route) error { return t.sendAndReceive(r, q, p) })
-	if !isUnknown(err) {
+	if !isUnknownOperation(err) {
 		return err
 	}
 	failure := errReportsUnsupported
@@ -59,7 +52,7 @@ func (c *Client) requestReport(ctx context.Context, q *wire.Request, p *wire.Rep
 		if err == nil {
 			return nil
 		}
-		if !isUnknown(err) {
+		if !isUnknownOperation(err) {
 			failure = err
 		}
 	}

@@ -140,9 +140,8 @@ func (u *updateTask) attempt(r *route) error {
 // reply in p asks the client to run the function again.
 func (u *updateTask) reportCallbackErrorToNode(r *route, reason error, sentValue bool, p *wire.Reply) error {
 	q := wire.Request{Op: wire.Stop, Number: u.firstRequest.Number}
-	// Ask the node to verify that the Update function saw the current value. Nodes up to version 0.2.0 reject this
-	// flag. They also lack watches, so r.Watches serves as the version check.
-	q.IfUnchanged = r.Watches
+	// Ask the node to verify that the Update function saw the current value.
+	q.IfUnchanged = r.supportsVerifiedAbort()
 	err := u.sendAndReceive(r, &q, p)
 	switch last, isAbort := err.(coord.UpdateFuncError); {
 	case isAbort && !isTransient(last.Err):
@@ -150,8 +149,7 @@ func (u *updateTask) reportCallbackErrorToNode(r *route, reason error, sentValue
 		u.aborted = coord.UpdateFuncError{Err: reason, Unknown: sentValue && last.Unknown}
 	case err != nil && sentValue && p.Number != q.Number:
 		return u.noReplyError(r, err, true)
-	case errors.Is(err, context.Canceled) && p.Number == q.Number:
-		// Nodes up to version 0.3.0 confirm an aborted Update by replying with context.Canceled.
+	case isAbortConfirmationOfOlderNode(err) && p.Number == q.Number:
 		u.aborted = coord.UpdateFuncError{Err: reason, Unknown: sentValue}
 	default:
 		return err

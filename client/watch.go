@@ -20,9 +20,6 @@ import (
 	"example.com/kvstore/ring"
 )
 
-var errTooOldToWatch = fmt.Errorf("%w: the nodes that answer run version 0.2.0, which has no watches; upgrade one of them",
-	errs.Unavailable)
-
 // Watch yields the changes to a key, a key group or a prefix. One node runs the watch for the client. If that node
 // fails or falls behind, another node takes over, and the caller receives only what changed meanwhile. See
 // [kvstore.DB.Watch].
@@ -124,14 +121,14 @@ func (w *watcher) chooseRoute() *route {
 	}
 	criteria := w.routeCriteria
 	for _, r := range t.routes {
-		if !r.Watches && !slices.Contains(criteria.avoid, r.Node) {
+		if !r.supportsWatches() && !slices.Contains(criteria.avoid, r.Node) {
 			criteria.avoid = append(slices.Clip(criteria.avoid), r.Node)
 		}
 	}
 	switch r, _ := t.chooseRoute(&criteria, monotonicNow()); {
 	case r == nil:
 		w.lastErr = t.newUnreachableError("no node answers", nil)
-	case !r.Watches:
+	case !r.supportsWatches():
 		w.lastErr = errTooOldToWatch
 	default:
 		return r
@@ -142,7 +139,7 @@ func (w *watcher) chooseRoute() *route {
 
 func (w *watcher) hasUntriedNode(t *routingTable) bool {
 	return slices.ContainsFunc(t.routes, func(r *route) bool {
-		return r.Watches && r.Ready && (r.near || !w.local) && !slices.Contains(w.avoid, r.Node)
+		return r.supportsWatches() && r.Ready && (r.near || !w.local) && !slices.Contains(w.avoid, r.Node)
 	})
 }
 
@@ -216,7 +213,7 @@ func appendKeyStates(all []*watch.KeyState[*wire.Item], received []wire.WatchedK
 // hasFailoverNode reports whether a node other than r's could serve the watch.
 func (w *watcher) hasFailoverNode(r *route) bool {
 	return slices.ContainsFunc(w.client.members.table.Load().routes, func(other *route) bool {
-		return other.Node != r.Node && other.Watches && other.Ready && (other.near || !w.local)
+		return other.Node != r.Node && other.supportsWatches() && other.Ready && (other.near || !w.local)
 	})
 }
 

@@ -109,8 +109,8 @@ func (c *Coordinator) tryCoordinatorsInTurn(
 	return recordAndVersion{}, epoch, errAllRefused
 }
 
-// toForwardRequest converts w to a message. parseForwardedWrite is the inverse.
-func (w *Write) toForwardRequest() *replica.ForwardRequest {
+// ToForwardRequest converts w to a message. ParseForwardedWrite is the inverse.
+func (w *Write) ToForwardRequest() *replica.ForwardRequest {
 	q := &replica.ForwardRequest{
 		Level:     uint8(w.Level),
 		Get:       w.Op == OpGet,
@@ -138,7 +138,7 @@ func (c *Coordinator) forwardToMember(
 	ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time,
 ) (recordAndVersion, error) {
 	f := w.newQuorumFailure()
-	q := w.toForwardRequest()
+	q := w.ToForwardRequest()
 	q.To = to.UID
 	q.Epoch = v.Number
 	q.Stamp = c.store.Clock.CurrentNonzeroTimestamp()
@@ -246,8 +246,8 @@ func errorFromForwardReply(p *replica.ForwardReply, f *QuorumFailure, node strin
 // MaxForwarded limits the calls that this node coordinates for others at a time.
 const MaxForwarded = 256
 
-// parseForwardedWrite converts a forwarded request to a Write that aliases its memory.
-func parseForwardedWrite(q *replica.ForwardRequest) (w Write, err error) {
+// ParseForwardedWrite converts a forwarded request to a Write that aliases its memory.
+func ParseForwardedWrite(q *replica.ForwardRequest) (w Write, err error) {
 	w = Write{Op: OpPut, Key: string(q.Key), Value: q.Value,
 		Options: Options{Level: Level(q.Level), TTL: q.TTL, Sloppy: q.Sloppy, Seen: q.Seen},
 		Causal:  !q.Get && !q.Plain, above: q.Seen.Max(), failOnUnseen: q.Sole, priorRead: q.Base}
@@ -269,7 +269,7 @@ func parseForwardedWrite(q *replica.ForwardRequest) (w Write, err error) {
 // serveForwardedCall coordinates a call that another node has forwarded. The call is never forwarded a second time.
 func (c *Coordinator) serveForwardedCall(r cluster.Request) {
 	q, malformed := replica.DecodeForward(bytes.Clone(r.Body))
-	w, err := parseForwardedWrite(&q)
+	w, err := ParseForwardedWrite(&q)
 	err = cmp.Or(malformed, err)
 	w.from = r.From
 	var v *cluster.View

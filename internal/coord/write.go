@@ -181,8 +181,8 @@ func (c *Coordinator) writePathOf(w *Write) writePath {
 	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key)))))
 }
 
-// Options holds the caller's settings for a write. They are passed as one value all the way to the coordinator, so
-// that none is dropped.
+// Options holds the caller's settings for a write. Clients and forwarding nodes copy them field by field, and
+// TestNoRouteDropsAnOption in package client checks that none is lost.
 type Options struct {
 	Level   Level
 	TTL     time.Duration // 0 means no expiry
@@ -219,9 +219,8 @@ func (o *Options) conditionAndKeepTTLFlags() [4]*bool {
 	return [...]*bool{&o.IfAbsent, &o.IfUnchanged, &o.KeepTTL, &o.Touch}
 }
 
-// HasConditionOrKeepTTL reports whether o uses an option that was added after version 0.2.0, and so needs extra bytes in a
-// message.
-func (o *Options) HasConditionOrKeepTTL() bool { return o.IsConditional() || o.KeepTTL }
+// NeedsExtendedEncoding reports whether a message must include the output of AppendConditionsAndKeepTTL.
+func (o *Options) NeedsExtendedEncoding() bool { return o.IsConditional() || o.KeepTTL }
 
 // AppendConditionsAndKeepTTL appends the options that were added after version 0.2.0. The encoding is one byte of flags,
 // followed by Seen as text if IfUnchanged is set.

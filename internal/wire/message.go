@@ -211,12 +211,12 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 }
 
 func (e *RequestEntry) append(b []byte) []byte {
-	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.HasConditionOrKeepTTL()), byte(e.Level))
+	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.NeedsExtendedEncoding()), byte(e.Level))
 	b = appendBytes(appendBytes(appendUvarint(b, e.TTL), e.Key), e.Value)
 	if e.Replaces {
 		b = appendVersion(b, &e.Seen)
 	}
-	if e.HasConditionOrKeepTTL() {
+	if e.NeedsExtendedEncoding() {
 		// Options added after version 0.2.0, such as write conditions, follow here. An older node cannot silently
 		// ignore them, because it rejects the unknown flag bit that announces them.
 		b = appendBytes(b, e.AppendConditionsAndKeepTTL(nil))

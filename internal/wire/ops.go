@@ -114,10 +114,15 @@ func (op Op) RequiredPermission() access.Class { return operations[op].class }
 // RequiredPermission returns the permission that op needs for this entry. A write that reveals the key's contents, such as a
 // conditional write, also needs read permission.
 func (e *RequestEntry) RequiredPermission(op Op) access.Class {
-	if op.IsWrite() && (e.HasConditionOrKeepTTL() || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))) {
+	if op.IsWrite() && e.revealsContents(op) {
 		return access.ReadWrite
 	}
 	return op.RequiredPermission()
+}
+
+// revealsContents reports whether the result of a write tells its caller something about what the key held.
+func (e *RequestEntry) revealsContents(op Op) bool {
+	return e.IsConditional() || e.KeepTTL || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))
 }
 
 // IsRead reports whether op is read-only, and therefore safe to repeat.
