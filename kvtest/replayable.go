@@ -3,12 +3,18 @@
 package kvtest
 
 import (
+	"os"
 	"runtime"
 	"runtime/debug"
 )
 
-// testCommand returns the command that built this test.
-func testCommand() string { return "tools/replayable.sh" }
+// testCommand returns the command that built this test, with the setting that decides the order of its goroutines.
+func testCommand() string {
+	if order := os.Getenv("GOROUTINE_ORDER"); order != "" {
+		return "GOROUTINE_ORDER=" + order + " tools/replayable.sh"
+	}
+	return "tools/replayable.sh"
+}
 
 // gcMemoryLimit is the memory use at which garbage collection runs even though pauseGC has disabled it. A
 // simulation that reaches this limit may not be reproducible.

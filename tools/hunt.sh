@@ -4,8 +4,11 @@
 # The log of each failure stays in the directory HUNT_DIR (default: hunt), and begins with the commit
 # and the command that replay it. The exit status is 1 if there was any.
 #
+# Odd seeds also vary the order of goroutines (see tools/replayable.sh). Even seeds keep the usual order.
+#
 # Settings from the environment: HUNT_ONLY (a pattern for the names of tests), HUNT_SEEDS (stop after
-# so many), HUNT_FROM (the first seed; by default a random one above a million).
+# so many), HUNT_FROM (the first seed; by default a random one above a million), GOROUTINE_ORDER (one
+# order for all seeds).
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -48,11 +51,11 @@ turn_of() {
 
 # try runs the test $2 of the package $1 with the next seed.
 try() {
-	local kept=$HUNT_DIR/$2-$seed.log sample=
+	local kept=$HUNT_DIR/$2-$seed.log sample= order=${GOROUTINE_ORDER:-$((seed % 2 ? seed : 0))}
 	[[ $2 != TestEveryday ]] || sample=-sample=10 # All runs of one seed would take minutes.
-	if ! (cd "$1" && exec "$(binary "$1")" -test.run="^$2\$" -test.timeout=10m -seed="$seed" $sample) >"$work/log" 2>&1; then
+	if ! (cd "$1" && GOROUTINE_ORDER=$order exec "$(binary "$1")" -test.run="^$2\$" -test.timeout=10m -seed="$seed" $sample) >"$work/log" 2>&1; then
 		mkdir -p "$HUNT_DIR"
-		echo "at commit $commit: tools/replayable.sh $1 -count=1 -run '^$2\$' -seed $seed${sample:+ $sample}" | cat - "$work/log" >"$kept"
+		echo "at commit $commit: GOROUTINE_ORDER=$order tools/replayable.sh $1 -count=1 -run '^$2\$' -seed $seed${sample:+ $sample}" | cat - "$work/log" >"$kept"
 		echo "FAIL $2, see $kept"
 		failures=$((failures + 1))
 	fi

@@ -8,8 +8,16 @@
 # busier the machine, the more often it is. This script gives the compiler changed copies of the
 # runtime's files, by the flag -overlay. The installed ones stay as they are.
 #
+# GOROUTINE_ORDER=N, for a number N above 0, gives the seed another history, which replays just as exactly. N decides
+# the order of timers, of cases and of woken goroutines, and at which mutexes a goroutine is preempted.
+#
 # The tag "replayable" has kvtest collect garbage only between seeds, since a collection preempts too.
 set -euo pipefail
+
+if [[ ! ${GOROUTINE_ORDER:-0} =~ ^[0-9]{1,19}$ ]]; then
+	echo "$0: GOROUTINE_ORDER is $GOROUTINE_ORDER; use a number of up to 19 digits, or 0 for the usual order" >&2
+	exit 2
+fi
 
 source=$(go env GOROOT)/src
 # The copies keep their place from run to run, so that the build cache has what was compiled with them.
@@ -30,6 +38,49 @@ change() {
 	mv "$draft/changed" "$copy"
 }
 
+# vary_goroutine_order makes the scheduler depend on GOROUTINE_ORDER.
+vary_goroutine_order() {
+	change runtime/synctest.go 's|^import ($|& "internal/bytealg";|'
+	cat >>"$draft/runtime_synctest.go" <<-'GO'
+
+		var goroutineOrder uint64
+
+		func init() {
+			for _, digit := range gogetenv("GOROUTINE_ORDER") {
+				goroutineOrder = 10*goroutineOrder + uint64(digit-'0')
+			}
+		}
+
+		// runsNext reports whether a woken goroutine goes to the front of the run queue, as it usually does.
+		func (b *synctestBubble) runsNext() bool { return goroutineOrder == 0 || b.turns.draw(b.now)%2 == 0 }
+
+		// maybePreempt yields at one in 8, 64 or 512 mutexes. It ignores those of the standard library, so that a
+		// new log line does not change the history.
+		//
+		//go:linkname maybePreempt sync.maybePreempt
+		func maybePreempt() {
+			b := getg().bubble
+			if goroutineOrder == 0 || b == nil {
+				return
+			}
+			var caller [1]uintptr
+			callers(2, caller[:])
+			name := funcname(findfunc(caller[0]))
+			hasDomain := bytealg.IndexByteString(name, '.') < bytealg.IndexByteString(name, '/')
+			oneIn := [...]uint64{8, 64, 512}[goroutineOrder%3]
+			if hasDomain && b.turns.draw(b.now)%oneIn == 0 {
+				goyield()
+			}
+		}
+	GO
+	change runtime/proc.go 's/next = next && gp\.bubble != nil/& \&\& gp.bubble.runsNext()/'
+	change sync/runtime.go 's/^func throw(string)$/&; func maybePreempt()/'
+	change sync/mutex.go 's/^func (m \*Mutex) Lock() {$/& maybePreempt();/'
+	change sync/rwmutex.go 's/^func (rw \*RWMutex) R\{0,1\}Lock() {$/& maybePreempt();/'
+	# A mutex otherwise changes the order of its waiters after a millisecond of real time.
+	change internal/sync/mutex.go 's/starvationThresholdNs = 1e6/starvationThresholdNs = 5e9/'
+}
+
 make_copies() {
 	replaced=()
 	mkdir -p "$(dirname "$copies")"
@@ -38,7 +89,7 @@ make_copies() {
 
 	# Each bubble draws the order of timers and cases from a sequence of its own. Other random numbers
 	# come from a second one, since code that runs once in a process draws such numbers too.
-	change runtime/synctest.go 's/^type synctestBubble struct {$/& orders, numbers bubbleDice;/'
+	change runtime/synctest.go 's/^type synctestBubble struct {$/& orders, numbers, turns bubbleDice;/'
 	cat >>"$draft/runtime_synctest.go" <<-'GO'
 
 		// bubbleDice give numbers that depend only on the instant, and on how many were drawn in it.
@@ -50,7 +101,7 @@ make_copies() {
 				*d = bubbleDice{instant: now}
 			}
 			d.drawn++
-			x := uint64(now) + uint64(d.drawn)*0x9e3779b97f4a7c15
+			x := uint64(now) + uint64(d.drawn)*0x9e3779b97f4a7c15 + goroutineOrder*0xd1342543de82ef95
 			x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 			x = (x ^ x>>27) * 0x94d049bb133111eb
 			return x ^ x>>31
@@ -81,6 +132,8 @@ make_copies() {
 	change runtime/proc.go 's/^func retake(now int64) uint32 {$/& if now-lastRetake < 5e9 { return 0 }; lastRetake = now;/'
 	change runtime/proc.go 's/^func runqput(pp \*p, gp \*g, next bool) {$/& next = next \&\& gp.bubble != nil;/'
 	change runtime/proc.go 's/pp\.schedtick%61 == 0 && !sched\.runq\.empty()/& \&\& sched.runq.head.ptr().bubble == nil/'
+
+	vary_goroutine_order
 
 	(IFS=, && echo "{\"Replace\": {${replaced[*]}}}") >"$draft/overlay.json"
 	[[ -e $copies ]] || mv "$draft" "$copies"
