@@ -200,6 +200,19 @@ func (a *Acceptor) MarkWriteReceivedIndirectly(token uint64, writeID vclock.Dot)
 	}
 }
 
+// MarkOldProposalReceived is like MarkWriteReceivedIndirectly for a Paxos write whose call seems to have timed out.
+// Repair copies so many of those that they would displace the recent writes, so only the highest ballot is kept. The
+// proposer may nevertheless still be waiting, if the clocks have jumped ahead.
+func (a *Acceptor) MarkOldProposalReceived(ballot uint64) { storeMax(&a.maxOldProposal, ballot) }
+
+// mayHaveForgotten reports whether the write may have been visible at this owner without an entry in its tables.
+func (a *Acceptor) mayHaveForgotten(token uint64, writeID vclock.Dot) bool {
+	if writeID.Strong() && writeID.Stamp <= a.maxOldProposal.Load() {
+		return true
+	}
+	return writeID.Stamp <= max(a.PromisedBallotForRange(token), a.restartStamp.Load())
+}
+
 // AckOrRejectWrite decides whether the owner acknowledges the given client write. Owners store a write before they vote
 // on it, so a rejection does not undo the write. If the owner holds a later write to the key, the argument newer is
 // that write's ID. Otherwise it is zero.
@@ -237,9 +250,9 @@ func (a *Acceptor) AckOrRejectWrite(token uint64, writeID, newer vclock.Dot, now
 	facts := writeConflict{
 		isPaxosWrite:      writeID.Strong(),
 		superseded:        !newer.IsZero(),
-		newerMayBeCausal:  !newer.IsZero() && !newer.Strong() && RetryClassOfWrite(newer) == LowLevel,
+		newerMayBeCausal:  MayBeCausalWrite(newer),
 		hasHigherBallot:   promise != 0 || newer.Strong(),
-		mayHaveForgotten:  writeID.Stamp <= max(a.PromisedBallotForRange(token), a.restartStamp.Load()),
+		mayHaveForgotten:  a.mayHaveForgotten(token, writeID),
 		voted:             a.votes.has(token, writeID),
 		seenByPaxos:       a.parentWrites.lookup(token, writeID),
 		seenThroughRepair: a.repairedWrites.lookup(token, writeID),

@@ -26,3 +26,9 @@ func RetryClassOfWrite(writeID vclock.Dot) WriteRetryClass {
 	}
 	return WriteRetryClass(writeID.Actor & 2)
 }
+
+// MayBeCausalWrite reports whether writeID, which may be zero, could belong to a causal write. Such an ID looks like
+// that of a last-writer-wins write below a majority.
+func MayBeCausalWrite(writeID vclock.Dot) bool {
+	return !writeID.Strong() && RetryClassOfWrite(writeID) == LowLevel
+}

@@ -482,7 +482,9 @@ func (w *WriteBatch) finish(err error) {
 			w.store.Ballots.MarkParentWrite(rec.Token, n.parent)
 			n.promise.MarkProposalStored(rec.Max.Stamp)
 		}
-		if client && w.Source == replica.Fresh {
+		// A hint is Fresh too, but it is only a copy, on which the owner does not vote.
+		fromCoordinator := client && w.Source == replica.Fresh
+		if fromCoordinator {
 			a.Dot = w.store.Ballots.acceptOrRejectWrite(rec)
 		}
 		if !a.Dot.IsZero() {
@@ -493,11 +495,11 @@ func (w *WriteBatch) finish(err error) {
 		if client && w.Source == replica.WrittenBack {
 			*a = w.store.readRepairAnswer(rec.Token, rec.Max, rec.Newer)
 		}
-		if w.Source != replica.Fresh && n.trackVisibility && isNewest {
-			w.store.Ballots.MarkWriteReceivedIndirectly(rec.Token, rec.Max)
+		if !fromCoordinator {
+			w.store.rememberCopy(w.Source, rec, n.trackVisibility)
 		}
-		if !n.paxosSibling.IsZero() && !w.store.isOlderThanClientTimeout(n.paxosSibling) {
-			w.store.Ballots.MarkWriteReceivedIndirectly(rec.Token, n.paxosSibling)
+		if !n.paxosSibling.IsZero() {
+			w.store.rememberCarriedProposal(rec.Token, n.paxosSibling)
 		}
 		if invariants.Enabled {
 			w.store.assertWriteReplyIsTruthful(w, rec, n, a.Dot)
@@ -507,6 +509,33 @@ func (w *WriteBatch) finish(err error) {
 	w.store = nil
 	w.Began = time.Time{}
 	w.Done(errs.FromEngine(err))
+}
+
+// rememberCopy records that readers may have seen rec, which did not come from its coordinator. The coordinator's own
+// request may still arrive, and the reply must not deny that the write was visible (rules: plain-once, receipts).
+func (s *Store) rememberCopy(source replica.Source, rec *lsm.Record, trackVisibility bool) {
+	isNewest := rec.Newer.IsZero()
+	switch {
+	case !rec.Max.Strong():
+		// Only a write that has succeeded leaves a hint, so a hinted write is never retried.
+		if source != replica.Fresh && trackVisibility && isNewest {
+			s.Ballots.MarkWriteReceivedIndirectly(rec.Token, rec.Max)
+		}
+	case !trackVisibility:
+		s.Ballots.MarkOldProposalReceived(rec.Max.Stamp)
+	case isNewest, paxos.MayBeCausalWrite(rec.Newer):
+		// A newer causal write does not hide the proposal, which becomes its sibling.
+		s.Ballots.MarkWriteReceivedIndirectly(rec.Token, rec.Max)
+	}
+}
+
+// rememberCarriedProposal is like rememberCopy for a Paxos write that arrived as a sibling in a causal write's record.
+func (s *Store) rememberCarriedProposal(token uint64, proposal vclock.Dot) {
+	if s.isOlderThanClientTimeout(proposal) {
+		s.Ballots.MarkOldProposalReceived(proposal.Stamp)
+	} else {
+		s.Ballots.MarkWriteReceivedIndirectly(token, proposal)
+	}
 }
 
 // noSpaceWindow is how long the node reports a full disk after the file system has rejected a write for lack of
