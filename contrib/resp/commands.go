@@ -188,7 +188,7 @@ func init() {
 		if c.edit != nil && c.run == nil {
 			c.run = runAtomic
 		}
-		commandsByName[c.name] = c
+		registerCommand(c)
 	}
 	// Register the unsupported commands too, so that users get an error that says why a command is unsupported.
 	// Cluster clients do not send a command unless COMMAND lists it.
@@ -201,12 +201,20 @@ func init() {
 				flags: f.flags | flagUnsupported,
 				run:   func(*request) error { return unsupportedError(name, f.reason) },
 			}
-			commandsByName[c.name] = c
+			registerCommand(c)
 			if c.takesKeys() {
 				c.arity = -2
 			}
 		}
 	}
+}
+
+// registerCommand panics if c's name is taken, because one command would silently replace the other.
+func registerCommand(c *command) {
+	if commandsByName[c.name] != nil {
+		panic("resp: the command " + c.name + " is registered twice; if it is now supported, remove it from unsupportedCommands")
+	}
+	commandsByName[c.name] = c
 }
 
 // lookUpCommand returns the named command, or nil. It ignores case and does not allocate.

@@ -14,6 +14,14 @@ import (
 	"example.com/kvstore"
 )
 
+func TestCommandCannotBeRegisteredTwice(t *testing.T) {
+	for _, name := range []string{"get", "setrange"} {
+		registered := commandsByName[name]
+		require.Panics(t, func() { registerCommand(&command{name: name}) }, name)
+		require.Same(t, registered, commandsByName[name])
+	}
+}
+
 func TestRefusalsChangeNothing(t *testing.T) {
 	w := dial(t, single(t, nil).Addr())
 	for _, line := range []string{"ZADD k 1 v", "KEYS *", "WHAT", "GET"} {
