@@ -46,6 +46,7 @@ with a warning, unless --strict refuses them.
 	f.Var(newFlagWithParser(&o.Format, "jsonl|csv|tsv", records.ParseFormat), "format", "the file format (default by its name or content)")
 	f.StringVar(&o.KeyField, "key-field", "", "the `name` of the key's field or column, or the column's number")
 	f.StringVar(&o.ValueField, "value-field", "", "the `name` or number for the value; . is the whole JSON object")
+	f.StringVar(&o.ExpiryField, "expiry-field", "", "the `name` or number for the expiry, or none (default expires or ttl)")
 	f.BoolVar(&o.Header, "header", false, "the CSV has a header row")
 	f.BoolVar(&o.NoHeader, "no-header", false, "all rows of the CSV are data")
 	f.Var(newFlagWithParser(&o.Delimiter, "character", parseDelimiter), "delimiter",
@@ -72,7 +73,7 @@ with a warning, unless --strict refuses them.
 	withConnectionFlags := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		name := cmp.Or(args...)
-		onlyForFiles := []string{"format", "key-field", "value-field", "header", "no-header", "delimiter", "charset"}
+		onlyForFiles := []string{"format", "key-field", "value-field", "expiry-field", "header", "no-header", "delimiter", "charset"}
 		err := checkTransferFlags(cmd, name, onlyForFiles, []string{"prefix", "max-key-bytes", "max-value-bytes"})
 		if err != nil {
 			return err

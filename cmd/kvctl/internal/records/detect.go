@@ -3,6 +3,7 @@ package records
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -21,7 +22,7 @@ var (
 	// commonColumnName matches words that are more likely to be column names than data.
 	commonColumnName = regexp.MustCompile(`(?i)^\s*(keys?|values?|val|id|\w+_id|sku|name|data|content|text|email|description)\s*$`)
 	// expiryName matches the field names that other programs use for an expiry.
-	expiryName = regexp.MustCompile(`(?i)expir|^exp$|ttl|deadline|until|max.?age`)
+	expiryName = regexp.MustCompile(`(?i)expir|^exp$|ttl|deadline|until|max.?age|time.?to.?live`)
 	// shellSafeName matches names that need no escaping inside double quotes in any shell.
 	shellSafeName = regexp.MustCompile(`^\pL[\pL\d _.-]{0,39}$`)
 )
@@ -163,7 +164,7 @@ func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 	}
 	first := rows[0]
 	shown := fmt.Sprintf("line %d, %.40q,", first.firstLine, first.cells[:min(len(first.cells), 12)])
-	if o.KeyField != "" || o.ValueField != "" {
+	if o.KeyField != "" || o.ValueField != "" || o.namesExpiryField() {
 		l.columns = make([]string, len(first.cells))
 		for _, c := range [][2]string{{"key", cmp.Or(o.KeyField, "1")}, {"value", cmp.Or(o.ValueField, "2")}} {
 			n, err := strconv.Atoi(c[1])
@@ -201,6 +202,25 @@ func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 	return nil
 }
 
+// mapExpiryColumn checks that the file has the column Options.ExpiryField, and assigns it if its name has not.
+func (l *csvLayout) mapExpiryColumn(o *Options) error {
+	if !o.namesExpiryField() || slices.Contains(l.columns, o.namedExpiryField().name) {
+		return nil
+	}
+	n, err := strconv.Atoi(o.ExpiryField)
+	if err != nil {
+		n = 1 + slices.IndexFunc(l.header, func(cell string) bool { return sameName(cell, o.ExpiryField) })
+	}
+	switch {
+	case err == nil && l.named:
+		return errors.New("the key and the value are found by their names, so give --expiry-field as a name too")
+	case n < 1 || n > len(l.columns) || l.columns[n-1] != "":
+		return fmt.Errorf("the file has no column %.40q for the expiry; correct --expiry-field, or give none", o.ExpiryField)
+	}
+	l.columns[n-1] = o.namedExpiryField().name
+	return nil
+}
+
 // suggestFieldFlags returns the command-line flags that would select the first two columns of header.
 func suggestFieldFlags(header []string) string {
 	key := strings.TrimSpace(header[0])
@@ -215,7 +235,7 @@ func suggestFieldFlags(header []string) string {
 // expiry or a group.
 func adviceForIgnoredFields(names ...string) (advice string) {
 	if slices.ContainsFunc(names, expiryName.MatchString) {
-		advice = ` (an expiry must be named "expires" or "ttl")`
+		advice = " (if the keys should expire by a field, name it with --expiry-field)"
 	}
 	if slices.ContainsFunc(names, func(name string) bool { return sameName(name, "group") }) {
 		advice += fmt.Sprintf(" (the group of a key must be named %q)", groupField)

@@ -1,8 +1,11 @@
 package records
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -22,15 +25,18 @@ type expiryField struct {
 }
 
 // expiryFields lists the usual names for an expiry in order of precedence. Points in time precede lifetimes,
-// because a point in time stays correct as the file ages. Names such as "valid_until" come last, because they often
-// hold application data, such as a coupon's end date, instead of the key's expiry.
-var expiryFields = []expiryField{
+// because a point in time stays correct as the file ages.
+var expiryFields = append([]expiryField{
 	{"expires", 0}, {"expires_at", 0}, {"expire_at", 0}, {"pexpireat", 0},
 	{"expiration_time", 0}, {"expiry_time", 0}, {"expire_time", 0}, {"pexpiretime", 0},
 	{"expires_at_ms", 0}, {"expire_at_ms", 0},
 	{"expiration", time.Second}, {"expiry", time.Second}, {"expire", time.Second},
 	{"ttl", time.Second}, {"ttl_seconds", time.Second}, {"time_to_live", time.Second}, {"expires_in", time.Second},
 	{"pttl", time.Millisecond}, {"ttl_ms", time.Millisecond},
+}, ambiguousExpiryFields...)
+
+// ambiguousExpiryFields often hold application data, such as a coupon's end date, instead of the key's expiry.
+var ambiguousExpiryFields = []expiryField{
 	{"expiration_date", 0}, {"expiry_date", 0}, {"expire_date", 0}, {"expires_on", 0}, {"valid_until", 0}, {"exp", 0},
 }
 
@@ -55,10 +61,55 @@ func isThirdPartyExpiryField(field string) bool {
 	return field != "expires" && field != "ttl" && expiryFieldForName(field) != ""
 }
 
+// namesExpiryField reports whether the user has chosen the field that holds the expiry.
+func (o *Options) namesExpiryField() bool {
+	return o.ExpiryField != "" && !strings.EqualFold(o.ExpiryField, "none")
+}
+
+// namedExpiryField describes Options.ExpiryField. A usual name such as "pttl" keeps its unit, and any other field is
+// read like "expiry".
+func (o *Options) namedExpiryField() expiryField {
+	name := cmp.Or(expiryFieldForName(normalizeFieldName(o.ExpiryField)), "expiry")
+	i := slices.IndexFunc(expiryFields, func(f expiryField) bool { return f.name == name })
+	return expiryFields[i]
+}
+
+func (o *Options) validateExpiryField() error {
+	if sameName(o.ExpiryField, cmp.Or(o.KeyField, "key")) || sameName(o.ExpiryField, cmp.Or(o.ValueField, "value")) {
+		return errors.New("--expiry-field names the field of the key or the value; give another field, or none")
+	}
+	return nil
+}
+
+// recognizesExpiryField reports whether one of expiryFields counts as an expiry although the user has not named it.
+func (o *Options) recognizesExpiryField(field string) bool {
+	switch {
+	case o.ValueField == wholeObject, o.namesExpiryField():
+		return false
+	case o.ExpiryField != "":
+		// With "none", setExpiry drops these fields, and the user needs no warning about that.
+		return true
+	case o.KeyField == "" && o.ValueField == "", !isThirdPartyExpiryField(field):
+		return true
+	}
+	// A user who names the columns imports an application's table, whose other columns may mean anything. Strict
+	// mode leaves out no column, so there a clear name can only be meant as the expiry.
+	return o.Strict && !slices.Contains(ambiguousExpiryFields, expiryField{name: field})
+}
+
 // setExpiry sets the record's expiry from the first field that states one.
 func (r *Reader) setExpiry(rec *Record, f rawFields) error {
+	fields := expiryFields
+	isNamed := r.options.namesExpiryField()
+	if isNamed {
+		fields = []expiryField{r.options.namedExpiryField()}
+		r.sawRecord = true
+		r.sawExpiryField = r.sawExpiryField || f.has(fields[0].name)
+	} else if r.options.ExpiryField != "" {
+		return nil
+	}
 	used := ""
-	for _, field := range expiryFields {
+	for _, field := range fields {
 		text := normalizeInteger(strings.TrimSpace(f[field.name]))
 		if text == "" || text == "-1" {
 			// Redis reports -1 for a key that does not expire.
@@ -70,12 +121,14 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 		}
 		if isThirdPartyExpiryField(field.name) && lacksZone(text) {
 			// SQL databases write such times. An expiry that is some hours off is better than none.
-			r.scanner.warn(fmt.Sprintf("the field %q has no time zone, so UTC is assumed", field.name))
+			r.scanner.warn(fmt.Sprintf("the field %q has no time zone, so UTC is assumed", cmp.Or(r.options.ExpiryField, field.name)))
 			text += "Z"
 		}
 		expires, ttl, err := field.parse(text)
 		switch {
-		case err != nil && !isThirdPartyExpiryField(field.name):
+		case err != nil && isNamed && field.unit != 0:
+			return fmt.Errorf("the expiry is %.40q; use a time such as 2030-01-31T12:00:00Z, a Unix time, or a duration such as 90m", text)
+		case err != nil && isNamed, err != nil && !isThirdPartyExpiryField(field.name):
 			return err
 		case err != nil:
 			r.scanner.warn(fmt.Sprintf("the field %q is left out (an expiry must be a time with its zone, or a Unix time)", field.name))
@@ -83,8 +136,9 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 		case expires.IsZero() && ttl == 0:
 			r.scanner.warn(fmt.Sprintf("a %s of 0 is left out, so the record does not expire by it", field.name))
 			continue
+		case isNamed:
 		case isThirdPartyExpiryField(field.name):
-			r.reportAssumptionOnce("the field " + field.name + " is read as the record's expiry")
+			r.reportAssumptionOnce("the field " + field.name + " is read as the record's expiry; --expiry-field none turns that off")
 		case field.name == "ttl" && expires.Unix() > 0:
 			r.reportAssumptionOnce("the ttl is read as the time at which the record expires; a number of over 20 years is a Unix time")
 		}

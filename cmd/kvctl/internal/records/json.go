@@ -122,6 +122,9 @@ func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 		d.Decode(&raw)
 		field := r.options.fieldForName(name.(string))
 		switch {
+		case string(raw) == "null" && expiryFieldForName(field) != "" && r.options.namesExpiryField():
+			// The record has no expiry, but shows that the user has spelled the field's name correctly.
+			f[field] = ""
 		case field != "":
 		case r.options.ValueField == wholeObject && expiryFieldForName(normalizeFieldName(name.(string))) != "":
 			f[ignoredExpiryField] = ""

@@ -41,7 +41,9 @@ type Options struct {
 	// KeyField and ValueField are field names, column names, or column numbers starting at 1. A ValueField of "."
 	// selects the whole JSON object.
 	KeyField, ValueField string
-	Delimiter            byte
+	// ExpiryField is the name or number of the only field that sets the expiry, or "none".
+	ExpiryField string
+	Delimiter   byte
 	// Header declares that the first CSV row holds column names. NoHeader declares that it holds data.
 	Header, NoHeader bool
 	// Note is called with each assumption about the file, and with warnings about ignored or possibly truncated
@@ -59,7 +61,11 @@ const groupField = "key_group"
 // fieldForName returns the record field that a name in the file refers to, or "".
 func (o *Options) fieldForName(name string) string {
 	key := cmp.Or(normalizeFieldName(o.KeyField), "key")
-	switch name = normalizeFieldName(name); name {
+	name = normalizeFieldName(name)
+	if o.namesExpiryField() && name == normalizeFieldName(o.ExpiryField) {
+		return o.namedExpiryField().name
+	}
+	switch name {
 	case key:
 		return "key"
 	case cmp.Or(normalizeFieldName(o.ValueField), "value"):
@@ -77,8 +83,8 @@ func (o *Options) fieldForName(name string) string {
 			return name
 		}
 	default:
-		if o.ValueField != wholeObject {
-			return expiryFieldForName(name)
+		if field := expiryFieldForName(name); o.recognizesExpiryField(field) {
+			return field
 		}
 	}
 	return ""
@@ -100,12 +106,17 @@ type Reader struct {
 	source  decodedInput
 	// warned holds the warnings that were already passed to Options.Note.
 	warned map[string]bool
+	// sawRecord is set once a record was parsed, and sawExpiryField once a record had Options.ExpiryField.
+	sawRecord, sawExpiryField bool
 }
 
 // NewReader detects the format from the start of the file. It fails if the format is unsupported or ambiguous.
 func NewReader(file io.Reader, o Options) (*Reader, error) {
 	if o.Note == nil {
 		o.Note = func(string) {}
+	}
+	if err := o.validateExpiryField(); err != nil {
+		return nil, err
 	}
 	src, err := decodeInput(file, &o)
 	if err != nil {
@@ -132,6 +143,10 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := l.mapExpiryColumn(&o); err != nil {
+		return nil, err
+	}
+	r.sawExpiryField = true // A row may leave out the column's cell.
 	if o.Strict && l.omissions != nil {
 		return nil, fmt.Errorf("%s; %s", strings.Join(l.omissions, "; "), strictSuffix)
 	}
@@ -179,6 +194,10 @@ func (r *Reader) All() iter.Seq2[Record, error] {
 		for {
 			rec, err := r.Read()
 			switch _, refused := err.(*Refusal); {
+			case err == io.EOF && r.options.namesExpiryField() && r.sawRecord && !r.sawExpiryField:
+				yield(rec, fmt.Errorf("no record has the field %.40q, so none got its expiry from it; "+
+					"correct --expiry-field, and import the file again", r.options.ExpiryField))
+				return
 			case err == io.EOF:
 				return
 			case err != nil && !refused:
@@ -208,8 +227,9 @@ func (r *Reader) parseRecord(f rawFields) (Record, error) {
 	if encoding != "" && !strings.EqualFold(encoding, percentEncoding) && !descriptiveEncoding.MatchString(encoding) {
 		r.scanner.warn(fmt.Sprintf("the encoding %.40q is left out, and the value is stored as it is", encoding))
 	}
-	if f.has(ignoredExpiryField) {
-		r.reportAssumptionOnce("--value-field . stores a ttl or other expiry as part of the value, so the record does not expire by it")
+	if f.has(ignoredExpiryField) && r.options.ExpiryField == "" {
+		r.reportAssumptionOnce("--value-field . stores a ttl or other expiry as part of the value, so the record does not expire by it; " +
+			"to use it, name it with --expiry-field")
 	}
 	err = r.setExpiry(&rec, f)
 	return rec, err

@@ -1,0 +1,88 @@
+package records
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// userTables returns a JSON and a CSV file with the fields id and name, and one more.
+func userTables(field, value string) []string {
+	return []string{
+		fmt.Sprintf(`{"id":"u1","name":"Ann",%q:%q}`, field, value),
+		fmt.Sprintf("id,name,%s\nu1,Ann,%s\n", field, value),
+	}
+}
+
+func TestNamedColumnsTurnOffExpiryAliases(t *testing.T) {
+	for _, field := range expiryFields {
+		for _, text := range userTables(field.name, "2021-06-30T00:00:00Z") {
+			notes := ""
+			got, err := readFirst(text, Options{KeyField: "id", ValueField: "name", Note: func(s string) { notes += s }})
+			require.NoError(t, err, text)
+			isAlias := field.name != "expires" && field.name != "ttl"
+			require.Equal(t, isAlias, got.Expires.IsZero(), text)
+			require.Equal(t, isAlias, strings.Contains(notes, "--expiry-field"), text)
+		}
+	}
+}
+
+func TestExpiryField(t *testing.T) {
+	for _, c := range []struct {
+		flag, field, value, failure string
+		year                        int
+		ttl                         time.Duration
+	}{
+		{flag: "valid_until", field: "Valid Until", value: "2090-06-30T00:00:00Z", year: 2090},
+		{flag: "ends", field: "ends", value: "1700000000", year: 2023},
+		{flag: "life", field: "life", value: "90", ttl: 90 * time.Second},
+		{flag: "pttl", field: "pttl", value: "90", ttl: 90 * time.Millisecond},
+		{flag: "ends", field: "ends", value: ""},
+		{flag: "none", field: "ttl", value: "90"},
+		{flag: "none", field: "valid_until", value: "2021-06-30T00:00:00Z"},
+		{flag: "ends", field: "ends", value: "soon", failure: `"soon"`},
+		{flag: "valid_until", field: "valid_until", value: "soon", failure: `"soon"`},
+		{flag: "id", field: "ends", value: "90", failure: "the field of the key"},
+		{field: "expires_at", value: "1700000000", year: 2023},
+		{field: "valid_until", value: "1700000000", failure: "--expiry-field"},
+	} {
+		for _, text := range userTables(c.field, c.value) {
+			got, err := readFirst(text, Options{KeyField: "id", ValueField: "name", ExpiryField: c.flag, Strict: true})
+			if c.failure != "" {
+				require.ErrorContains(t, err, c.failure, text)
+				continue
+			}
+			require.NoError(t, err, text)
+			require.Equal(t, max(c.year, 1), got.Expires.Year(), text)
+			require.Equal(t, c.ttl, got.TTL, text)
+		}
+	}
+	for text, o := range map[string]Options{
+		"a,1,60\n":                     {ExpiryField: "3"},
+		"x,y,life\na,1,60\n":           {ExpiryField: "life", Header: true},
+		"key,value,ttl,life\na,1,5,60": {ExpiryField: "life"},
+		`{"key":"a","life":60}`:        {ExpiryField: "life", ValueField: wholeObject},
+	} {
+		got, err := readFirst(text, o)
+		require.NoError(t, err, text)
+		require.Equal(t, time.Minute, got.TTL, text)
+	}
+}
+
+func TestMisspeltExpiryFieldFails(t *testing.T) {
+	lastError := func(text string) error {
+		r, err := NewReader(strings.NewReader(text), Options{ExpiryField: "ends"})
+		if err == nil {
+			for _, err = range r.All() {
+			}
+		}
+		return err
+	}
+	require.ErrorContains(t, lastError("key,value,end\na,1,60\n"), "correct --expiry-field")
+	require.ErrorContains(t, lastError(`{"key":"a","value":1,"end":60}`), "correct --expiry-field")
+	require.NoError(t, lastError(`{"key":"a","value":1,"ends":null}`))
+	require.NoError(t, lastError(""))
+}
