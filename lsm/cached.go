@@ -47,6 +47,8 @@ type cacheInvalidationSet struct {
 	lo, hi uint64 // inclusive range, empty if lo > hi
 	tokens []uint64
 	spans  base.Spans
+	// overflow describes the purged records that did not fit into tokens, or is nil.
+	overflow *purgeFilter
 }
 
 // emptyCacheInvalidationSet returns a set that contains no tokens.
@@ -54,27 +56,54 @@ func emptyCacheInvalidationSet() cacheInvalidationSet {
 	return cacheInvalidationSet{lo: math.MaxUint64}
 }
 
-// maxInvalidatedTokens limits the length of cacheInvalidationSet.tokens. A longer list is replaced by one range.
+// maxInvalidatedTokens limits the length of cacheInvalidationSet.tokens.
 const maxInvalidatedTokens = 1 << 16
 
-// add adds token to the set. Beyond maxInvalidatedTokens, the set stops listing single tokens and covers the whole
-// range from lo to hi instead. That range must include every token that is added.
-func (s *cacheInvalidationSet) add(token, lo, hi uint64) {
-	switch {
-	case s.lo <= s.hi:
-	case len(s.tokens) < maxInvalidatedTokens:
-		s.tokens = append(s.tokens, token)
-	default:
-		s.lo = lo
-		s.hi = hi
-		s.tokens = nil
+// addPurged adds a record that a compaction has purged, or stripped of its value. Records must be added in token order.
+func (s *cacheInvalidationSet) addPurged(r *Record) {
+	if len(s.tokens) < maxInvalidatedTokens {
+		s.tokens = append(s.tokens, r.Token)
+		return
 	}
+	if s.overflow == nil {
+		s.overflow = &purgeFilter{span: base.Span{Lo: r.Token}, bits: base.NewBits(purgeFilterBits - 1)}
+	}
+	s.overflow.add(r)
 }
 
-// sliceBounds returns the first and last token of the keyspace slice that contains token.
-func (t *Tree) sliceBounds(token uint64) (lo, hi uint64) {
-	lo = token >> t.sliceShift << t.sliceShift
-	return lo, lo | (1<<t.sliceShift - 1)
+// purgeFilterBits is the size of a purgeFilter's Bloom filter. A million tokens give 1.3 % false positives.
+const purgeFilterBits = 1 << 24
+
+// A purgeFilter recognizes the cache entries that a purge may change. Its size is fixed, because one compaction can
+// purge tens of millions of records.
+type purgeFilter struct {
+	span       base.Span
+	bits       base.Bits // Bloom filter of the tokens
+	lastExpiry int64     // latest expiry of a purged plain value, in Unix milliseconds
+}
+
+func purgeFilterPositions(token uint64) (first, second uint64) {
+	hash := base.MixToken(token)
+	return hash % purgeFilterBits, (hash >> 32) % purgeFilterBits
+}
+
+func (f *purgeFilter) add(r *Record) {
+	first, second := purgeFilterPositions(r.Token)
+	f.bits.Add(first)
+	f.bits.Add(second)
+	f.span.Hi = r.Token
+	f.lastExpiry = max(f.lastExpiry, vclock.Expiry(r.Deadline))
+}
+
+// mayChange reports whether the purge may change the cached record. It cannot change a plain value that outlives all
+// purged values, since that value supersedes the other records of its key. False positives of the Bloom filter thus
+// evict only dead or causal records.
+func (f *purgeFilter) mayChange(cached Record) bool {
+	if cached.Kind == Value && (cached.Deadline == 0 || cached.Deadline > f.lastExpiry) {
+		return false
+	}
+	first, second := purgeFilterPositions(cached.Token)
+	return f.bits.Has(first) && f.bits.Has(second)
 }
 
 // editAndInvalidateCache runs an edit that changes what a lookup finds in tables: a purge, an ingest, a range drop
@@ -93,6 +122,9 @@ func (t *Tree) editAndInvalidateCache(s cacheInvalidationSet, edit func() error)
 	}
 	if len(s.spans) > 0 {
 		t.cache.EvictSpans(s.spans)
+	}
+	if f := s.overflow; f != nil {
+		t.cache.EvictMatching(base.Spans{f.span}, f.mayChange)
 	}
 	for _, token := range s.tokens {
 		t.cache.EvictToken(token)

@@ -376,17 +376,52 @@ func TestCacheOfDamage(t *testing.T) {
 	}
 }
 
-// TestManyPurged purges more keys than are remembered one by one.
+// TestManyPurged purges more keys than are listed one by one. Exactly those keys must leave the cache.
 func TestManyPurged(t *testing.T) {
-	s := emptyCacheInvalidationSet()
-	for i := range uint64(maxInvalidatedTokens) {
-		s.add(i, 5, 6)
+	const keys, survivorEvery = maxInvalidatedTokens * 5 / 4, 20
+	tree := open(t, &Options{FS: vfs.NewMem(1), Slices: 1, pick: neverPick, Horizon: func(uint64) vclock.Dot {
+		return vclock.Dot{Stamp: math.MaxUint64}
+	}})
+	defer tree.Close()
+	dot := vclock.Dot{Stamp: 1, Actor: 1}
+	records := make([]Record, keys)
+	for i := range records {
+		r := Record{Token: Token(key(i)), Key: key(i), Min: dot, Max: dot, Kind: Value}
+		switch {
+		case i%survivorEvery == 0:
+		case i%2 == 0:
+			r.Kind = Tombstone
+		default:
+			r.Deadline = int64(i)
+		}
+		if i%3 == 0 {
+			r = Record{Token: r.Token, Key: r.Key, Min: dot, Max: dot, Kind: Causal, Value: encodeAsSiblingSet(&r)}
+		}
+		records[i] = r
 	}
-	require.Len(t, s.tokens, maxInvalidatedTokens)
-	require.Greater(t, s.lo, s.hi)
-	s.add(1, 5, 6)
-	s.add(2, 5, 6)
-	require.Equal(t, cacheInvalidationSet{lo: 5, hi: 6}, s)
+	for from := 0; from < keys; from += 1024 {
+		require.NoError(t, tree.Apply(records[from:from+1024]))
+	}
+	require.NoError(t, tree.Flush())
+	for _, r := range records {
+		tree.cache.Fill(tree.takeCacheFillTicket(r.Token), &r)
+	}
+	require.Equal(t, keys, tree.Metrics().CacheRecords)
+
+	require.NoError(t, tree.Compact(t.Context()))
+	for i, r := range records {
+		_, cached := tree.cache.Get(r.Token, r.Key, nil)
+		require.Equal(t, i%survivorEvery == 0, cached, i)
+	}
+}
+
+// TestPurgeFilterSparesLiveValues checks that a false positive cannot evict a live plain value.
+func TestPurgeFilterSparesLiveValues(t *testing.T) {
+	s := cacheInvalidationSet{tokens: make([]uint64, maxInvalidatedTokens)}
+	s.addPurged(&Record{Token: 7, Kind: Value, Deadline: -100})
+	for deadline, want := range map[int64]bool{0: false, 101: false, 100: true, -100: true} {
+		require.Equal(t, want, s.overflow.mayChange(Record{Token: 7, Kind: Value, Deadline: deadline}), deadline)
+	}
 }
 
 // TestChangeBelow forgets what is stale, and nothing else.

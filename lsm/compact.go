@@ -588,8 +588,7 @@ func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bo
 		purged := !keepAll && t.canPurge(r, j.runs, false)
 		stripped := !keepAll && !purged && t.stripExpiredValue(r, expiredBefore)
 		if (purged && defences.ForgetPurged) || stripped {
-			lo, hi := t.sliceBounds(r.Token)
-			changed.add(r.Token, lo, hi)
+			changed.addPurged(r)
 		}
 		if j.erasure != nil {
 			if err := j.erasure.trackProgressAndPace(r, m.bytes, purged); err != nil {

@@ -222,6 +222,12 @@ const tagsPerLockHold = 1 << tagBits / 64
 // a time, so that writers are not blocked for long. A step covers a range of hash values rather than of index
 // slots. Otherwise an entry could escape the scan by moving to another slot between steps.
 func (c *Cache) EvictSpans(spans base.Spans) {
+	c.EvictMatching(spans, func(base.Record) bool { return true })
+}
+
+// EvictMatching is like EvictSpans, but removes only the records that match. The callback runs under a shard's lock,
+// and must not retain the record.
+func (c *Cache) EvictMatching(spans base.Spans, matches func(base.Record) bool) {
 	if c == nil {
 		return
 	}
@@ -229,7 +235,7 @@ func (c *Cache) EvictSpans(spans base.Spans) {
 		for i := range c.shards {
 			s := &c.shards[i]
 			s.mu.Lock()
-			s.evictSpansLocked(spans, lo, lo+tagsPerLockHold-1)
+			s.evictSpansLocked(spans, matches, lo, lo+tagsPerLockHold-1)
 			s.mu.Unlock()
 		}
 	}

@@ -292,16 +292,17 @@ func (s *shard) evictTokenLocked(hash, token uint64) {
 	}
 }
 
-// evictSpansLocked removes the records whose tokens are in spans, from one part of the index. That part includes
-// all entries with hash tags in [lo, hi], and possibly some of their neighbours.
-func (s *shard) evictSpansLocked(spans base.Spans, lo, hi uint64) {
+// evictSpansLocked removes the matching records whose tokens are in spans, from one part of the index. That part
+// includes all entries with hash tags in [lo, hi], and possibly some of their neighbours.
+func (s *shard) evictSpansLocked(spans base.Spans, matches func(base.Record) bool, lo, hi uint64) {
 	x := &s.mu.index
 	if x.used == 0 {
 		return
 	}
+	isStale := func(b []byte) bool { return spans.Contains(tokenOf(b)) && matches(decodeRecord(b)) }
 	i := x.homeSlot(lo)
 	for left := x.homeSlot(hi) - i; left > 0 || x.words[i] != 0; {
-		if w := x.words[i]; w != 0 && spans.Contains(tokenOf(s.mu.segments.bytesAt(recordRef(w)))) {
+		if w := x.words[i]; w != 0 && isStale(s.mu.segments.bytesAt(recordRef(w))) {
 			x.remove(i) // Another entry may have moved to i, so do not advance.
 		} else {
 			i = x.nextSlot(i)
