@@ -109,6 +109,7 @@ func (t *Tree) commitNext() (committed bool) {
 		committed = t.commitWithSync()
 	}
 	t.updateMemtableWALSize()
+	t.postponeStop()
 	return committed
 }
 

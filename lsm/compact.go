@@ -346,7 +346,7 @@ func (t *Tree) claimJobLocked(j *compactionJob) {
 func (t *Tree) pickCompactionLocked(
 	runsBySlice [][]compaction.Run, c compaction.PickOptions, availableBytes int64,
 ) (compaction.Job, error) {
-	c.Idle = t.activity.idle.Load()
+	c.Idle = t.shouldSettle()
 	c.SkipSlice = t.awaitsManualCompactionLocked
 	j, ok := t.o.pick(runsBySlice, c)
 	if ok && j.Level == compaction.Bottom && t.needsChunking(sumRunBytes(runsBySlice[j.Slice], j.Runs)) {
@@ -479,6 +479,7 @@ func (t *Tree) compact(j *compactionJob) error {
 		cursors = append(cursors, &runCursor{v: j.v, files: files, lo: j.span.Lo, hi: j.span.Hi})
 		for _, f := range files {
 			drops.dropFromTable(f, f.remainingSpans(j.v.dropped[f.ID]), base.Spans{j.span})
+			f.awaitsNextChunk.Store(j.span != base.AllTokens && !j.keyGroupOnly && !j.reclaimsSpace)
 		}
 	}
 	t.stats.readBytes.Add(j.inputBytes())

@@ -112,6 +112,7 @@ func (t *Tree) planDrop(set base.Spans) *dropPlan {
 			for _, f := range r.files {
 				if spans := set.Overlapping(f.span()); len(spans) > 0 {
 					d.dropFromTable(f, f.remainingSpans(v.dropped[f.ID]), spans)
+					f.awaitsNextChunk.Store(false)
 				}
 			}
 			if len(d.edit.Drop)+len(d.removed) > before {
@@ -198,12 +199,13 @@ func (t *Tree) bestTableToTrim(v *version, fits func(bytes, freedBytes int64) bo
 	if len(v.dropped) == 0 || (!refusingPuts && !t.activity.idle.Load()) {
 		return nil
 	}
+	settling := t.shouldSettle()
 	bestGain := 0.0
 	for s, runs := range v.slices {
 		for _, r := range runs {
 			for _, f := range r.files {
 				share := v.droppedFraction(f)
-				due := share >= minTrimFraction
+				due := share >= minTrimFraction && (settling || !f.awaitsNextChunk.Load())
 				if refusingPuts {
 					// Skip tables in the cold directory. They would be rewritten to the main volume, which is
 					// nearly full.

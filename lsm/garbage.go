@@ -47,6 +47,7 @@ type samplerState struct {
 	batches uint64
 	// moves is an earlier count of HorizonMoved calls, kept to detect that the tombstone GC horizon has advanced.
 	moves          uint64
+	settling       bool // result of shouldSettle at the last check
 	samplesOfState int
 	// resampleAfter is the time, in Unix milliseconds, by which a significant amount of data will have expired.
 	// From then on, garbage is sampled again whenever the tombstone GC horizon advances, in case that data has
@@ -177,7 +178,9 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 	batches := t.stats.batches.Load()
 	moves := t.horizonMoves.Load()
 	thorough := t.isIdleOrLowOnSpace()
-	stateChanged := (thorough && batches != w.batches) ||
+	wasSettling := w.settling
+	w.settling = t.shouldSettle()
+	stateChanged := (w.settling && !wasSettling) || (thorough && batches != w.batches) ||
 		(moves != w.moves && t.o.Now().UnixMilli() > w.resampleAfter) ||
 		t.expiredBefore() > w.stripFrom ||
 		!slices.EqualFunc(v.slices, w.slices, func(a, b []*run) bool { return slices.Equal(a, b) })
@@ -215,7 +218,7 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 		// Flush and release the WAL first. A compaction must not purge records that recovery could still replay
 		// from the WAL.
 		again = t.flushAndReleaseLog() == nil
-	case found.garbageAfterFlush >= minGarbageBytes && found.garbage >= t.garbageThreshold()*found.read:
+	case found.garbageAfterFlush >= minGarbageBytes && t.isWorthReclaiming(found.garbage, found.replaced, found.read):
 		again = t.flushAll(&rotationRequest{lowPriority: true}) == nil
 	}
 	t.mu.Lock()
@@ -224,6 +227,16 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 	t.mu.Unlock()
 	wake(t.compactSignal)
 	return again
+}
+
+// isWorthReclaiming reports whether an idle or nearly full tree should compact data of the given total size to free
+// its garbage. While light writes continue, replaced values are tolerated as they are under heavy writes.
+func (t *Tree) isWorthReclaiming(garbage, replaced, total float64) bool {
+	if t.shouldSettle() || t.space.refusingPuts.Load() || garbage >= compaction.BusyShare*total {
+		replaced = 0
+	}
+	replaced = min(replaced, garbage)
+	return garbage-replaced >= t.garbageThreshold()*(total-replaced)
 }
 
 // garbageThreshold returns the fraction of garbage at which an idle or nearly full tree compacts a keyspace slice.
@@ -248,6 +261,7 @@ type garbageEstimate struct {
 	mayHaveWALCopies bool
 	read             float64 // bytes that compacting everything would read
 	garbage          float64 // bytes that flushing and compacting everything would drop
+	replaced         float64 // see sampleStats.replaced
 	// garbageAfterFlush is the garbage that can be reclaimed only after the memtables are flushed.
 	garbageAfterFlush float64
 	expiring          []expiringBytes
@@ -263,22 +277,18 @@ func (t *Tree) estimateGarbage(v *version, thorough bool) (f garbageEstimate, er
 		mems = v.sampleMemtables()
 	}
 	for s, runs := range v.slices {
-		minBytes := float64(minGarbageBytes)
-		minShare := t.garbageThreshold()
-		if !thorough {
-			minBytes, minShare = t.toleratedGarbage(runs, len(v.slices))
-		}
 		all, tables, err := t.sampleSliceGarbage(v, s, mems, thorough)
 		if err != nil {
 			return f, err
 		}
 		added += all.added
 		f.read += all.read
+		f.replaced += all.replaced
 		f.garbage += all.garbageBytes()
 		f.garbageAfterFlush += all.garbageBytes() - tables.garbageBytes()
 		f.expiring = append(f.expiring, all.expiring...)
 		f.strippable = append(f.strippable, all.strippable...)
-		if tables.garbageBytes() >= max(minBytes, minShare*tables.read) {
+		if t.hasMuchGarbage(v, runs, &tables, thorough) {
 			f.slices[s] = estimatedGarbageShare{largestRun(runs), tables.garbageBytes() / tables.read}
 			f.mayHaveWALCopies = f.mayHaveWALCopies || (thorough && slices.ContainsFunc(runs, (*run).mayHaveRecordsInWAL))
 		}
@@ -287,6 +297,16 @@ func (t *Tree) estimateGarbage(v *version, thorough bool) (f garbageEstimate, er
 		v.correctKeyCount(balance, added)
 	}
 	return f, nil
+}
+
+// hasMuchGarbage reports whether a sample of a keyspace slice's runs justifies compacting them.
+func (t *Tree) hasMuchGarbage(v *version, runs []*run, sample *sampleStats, thorough bool) bool {
+	garbage := sample.garbageBytes()
+	if thorough {
+		return garbage >= minGarbageBytes && t.isWorthReclaiming(garbage, sample.replaced, sample.read)
+	}
+	minBytes, minShare := t.toleratedGarbage(runs, len(v.slices))
+	return garbage >= max(minBytes, minShare*sample.read)
 }
 
 func largestRun(runs []*run) *run {
@@ -313,6 +333,9 @@ type sampleStats struct {
 	read, written float64
 	expiring      []expiringBytes // sizes and expiry times of the records that cannot be purged yet
 	strippable    []expiringBytes // bytes that can be freed later by removing expired values from their records
+	// replaced is the size that the old versions of the remaining records would have if no record had changed in size.
+	// Any further garbage comes from values that were deleted, have expired or have shrunk.
+	replaced float64
 	// records is the number of records in the sample, and alive is the number of live user keys in it. Unlike the
 	// byte counts, they are not extrapolated.
 	records, alive int
@@ -328,6 +351,7 @@ func (m *sampleStats) garbageBytes() float64 { return m.read - m.written }
 func (m *sampleStats) add(other *sampleStats) {
 	m.read += other.read
 	m.written += other.written
+	m.replaced += other.replaced
 	m.expiring = append(m.expiring, other.expiring...)
 	m.strippable = append(m.strippable, other.strippable...)
 	m.records += other.records
@@ -459,6 +483,7 @@ func (t *Tree) simulateCompaction(v *version, cursors []cursor, scale float64, p
 		}
 		bytes := approxRecordSize(r)
 		written += bytes
+		m.replaced += scale * float64(bytes) * float64(len(merged.taken)-1)
 		from, ends := lastExpiryTime(r)
 		if ends {
 			m.expiring = append(m.expiring, expiringBytes{from, scale * float64(bytes)})

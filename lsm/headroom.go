@@ -25,6 +25,8 @@ import (
 
 // spaceState tracks the free space on the tree's volume.
 type spaceState struct {
+	// filling is set while the volume has too little free space to let overwritten values accumulate.
+	filling atomic.Bool
 	// refusingPuts is set while the volume has too little free space for new values.
 	refusingPuts atomic.Bool
 	// usingCompactionSpace is set once deletes have started to use the space reserved for compactions.
@@ -212,6 +214,7 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	t.space.nextCheckAt.Store(logged + min(max(slack/spareDivisor, minCheckBytes), t.o.MemtableBytes/spareDivisor))
 	refusingPuts := slack < 0
 	t.space.shortfall.Store(-slack)
+	t.noteSpareSpace(v, slack)
 	t.space.bytesToDelete.Store(v.bytesToDelete(-slack))
 	// Even a nearly full volume accepts the records that tombstone GC needs (Record.Owed). Limit them to a fraction
 	// of the unreserved space, because each byte written is stored several times.

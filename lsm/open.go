@@ -97,6 +97,7 @@ func openInLockedDir(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	t.openedAt = systemNow()
 	t.waiters.New = newWaiter
 	t.activity.timer = stoppedTimer(t.becomeIdle)
+	t.writeStop.timer = stoppedTimer(t.wakeCompactorIfIdle)
 	var lookups atomic.Uint32
 	t.lookups.New = func() any { return &lookup{slot: int(lookups.Add(1) % readSlots)} }
 	t.memory = offheap.NewPool(opts.MemtableBytes/allocsPerMemtable, int64(opts.MaxMemtables)*opts.MemtableBytes)

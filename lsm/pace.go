@@ -530,7 +530,8 @@ func (t *Tree) areCompactionsUrgent() bool {
 	return len(t.mu.manualCompactions) > 0 || t.space.refusingPuts.Load()
 }
 
-// An idle tree runs compactions that are not worthwhile under load, and releases memory and WAL segments.
+// An idle tree looks harder for garbage, and releases memory and WAL segments. It may still get light writes; see
+// settle.go.
 const (
 	// idleAfter is the time without flushes or heavy writes after which the tree counts as idle.
 	idleAfter = 5 * time.Second

@@ -82,6 +82,7 @@ type Tree struct {
 	coldCreateLock    chan struct{} // capacity 1: serializes creating the cold directory
 	coldState         coldVolumeState
 	activity          idleState
+	writeStop         stopDetector
 	pacing            pacingState
 	sampler           samplerState
 	space             spaceState
@@ -230,6 +231,7 @@ func (t *Tree) shutDown() error {
 	t.waitAndWarnIfSlow("a flush, a compaction or a callback", t.workers.Wait)
 	t.waitAndWarnIfSlow("a Checkpoint, an Ingest whose records do not end, or a call like these", t.closeBlockers.Wait)
 	t.activity.timer.Stop()
+	t.writeStop.timer.Stop()
 	t.closeFlushReserve()
 	t.retireVersion(t.version.Swap(nil))
 	t.waitAndWarnIfSlow("a read, or a scan that was not ended: leave its loop, or call stop if it is an iter.Pull2",

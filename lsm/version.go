@@ -96,6 +96,9 @@ type tableFile struct {
 	corrupt     atomic.Bool
 	unreadable  atomic.Bool // had an I/O error and is scheduled for a reread
 	quarantined atomic.Bool // removed from the manifest as corrupt; the file is kept
+	// awaitsNextChunk is set if the table's latest dropped range comes from a chunk of an ordinary compaction. While
+	// writes continue, later chunks consume the rest, so trimming the table would be wasted work.
+	awaitsNextChunk atomic.Bool
 	// walCopiesUntil is a memtable number. Until that memtable is flushed, the WAL may still hold copies of this
 	// table's records.
 	walCopiesUntil uint64

@@ -1,0 +1,99 @@
+package lsm
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+// An idle tree settles: it compacts early, trims tables and shrinks its WAL, to give back the space of overwritten
+// values. That pays only if writes have stopped or the space is needed. Light writes leave a tree idle between any two
+// flushes, and settling each time would triple their cost.
+//
+// No fixed timeout tells slow writers from stopped ones. A pause therefore counts as a stop only if it is much longer
+// than the pauses after which writes have recently resumed.
+
+const (
+	// minStopTime is the shortest pause that counts as a stop. It ends just before the idle timer, because timers that
+	// fire together would make simulation tests nondeterministic.
+	minStopTime = idleAfter - 61*time.Nanosecond
+	// stopFactor is how many times longer than any recent pause a stop is.
+	stopFactor = 4
+	// A pause is recent until 1/recentPauseDivisor of the tree's size has been written since. A larger burst of writes
+	// is worth a compaction of its own.
+	recentPauseDivisor = 4
+	// A pause ends once 1/resumeDivisor of the tree's size has been written, or rateUpdateBytes if that is less. A
+	// trickle of writes thus does not keep a tree from settling after a bulk load.
+	resumeDivisor = 64
+	// minResumeBytes is the least amount of writes that ends a pause.
+	minResumeBytes = 16 << 10
+	// A volume is filling up if its spare space is below 1/fillingDivisor of its tables, plus two memtables.
+	fillingDivisor = 4
+)
+
+// A stopDetector decides whether writes have stopped. Its times are measured from Open.
+type stopDetector struct {
+	// stoppedFrom is when the current pause becomes a stop. The timer wakes a compaction goroutine then.
+	stoppedFrom atomic.Int64
+	timer       *time.Timer
+
+	// The fields below are owned by logLoop.
+	pausedAt time.Duration // when the current pause began
+	logged   uint64        // total WAL bytes at pausedAt
+	recent   []writePause  // the recent pauses that are longer than all later ones, oldest first
+}
+
+type writePause struct {
+	length time.Duration
+	logged uint64 // total WAL bytes before the pause
+}
+
+// postponeStop ends the current pause if enough was written during it. logLoop calls it after each commit group.
+func (t *Tree) postponeStop() {
+	d := &t.writeStop
+	logged := t.stats.logBytes.Load()
+	treeBytes := t.version.Load().rawBytes
+	if logged-d.logged < min(max(treeBytes/resumeDivisor, minResumeBytes), rateUpdateBytes) {
+		return
+	}
+	now := t.timeSinceOpen()
+	ended := writePause{(now - d.pausedAt).Truncate(time.Second), d.logged}
+	d.recent = slices.DeleteFunc(d.recent, func(p writePause) bool { return p.length <= ended.length })
+	d.recent = append(d.recent, ended)
+	d.recent = slices.DeleteFunc(d.recent, func(p writePause) bool { return logged-p.logged > treeBytes/recentPauseDivisor })
+	d.pausedAt = now
+	d.logged = logged
+
+	wait := minStopTime
+	if len(d.recent) > 0 {
+		wait += stopFactor * d.recent[0].length
+	}
+	d.stoppedFrom.Store(int64(now + wait))
+	d.timer.Reset(wait)
+}
+
+// shouldSettle reports whether the tree should spend extra writes on giving back the space of overwritten values.
+func (t *Tree) shouldSettle() bool {
+	stopped := t.timeSinceOpen() >= time.Duration(t.writeStop.stoppedFrom.Load())
+	return t.activity.idle.Load() && (stopped || t.space.filling.Load())
+}
+
+// noteSpareSpace records whether the volume is filling up, given its free space beyond all reservations.
+func (t *Tree) noteSpareSpace(v *version, spareBytes int64) {
+	var hotBytes int64
+	for f := range v.tables() {
+		if !f.Cold {
+			hotBytes += int64(f.Bytes)
+		}
+	}
+	filling := spareBytes < hotBytes/fillingDivisor+2*t.o.MemtableBytes
+	if was := t.space.filling.Swap(filling); filling && !was {
+		t.wakeCompactorIfIdle()
+	}
+}
+
+func (t *Tree) wakeCompactorIfIdle() {
+	if t.activity.idle.Load() {
+		wake(t.compactSignal)
+	}
+}

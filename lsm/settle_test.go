@@ -1,0 +1,139 @@
+package lsm
+
+import (
+	"math"
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/vclock"
+)
+
+const documents, documentBytes = 2000, 2000
+
+// A documentTree is a settled tree of about 30 memtables, in simulated time.
+type documentTree struct {
+	*Tree
+	t         *testing.T
+	disk      *vfs.Mem
+	random    *rand.Rand
+	bytesRead atomic.Int64 // from tables
+}
+
+func runWithDocuments(t *testing.T, name string, test func(*testing.T, *documentTree)) {
+	t.Run(name, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			d := &documentTree{t: t, disk: vfs.NewMem(1), random: rand.New(rand.NewPCG(1, 1))}
+			countReads := func(op vfs.Op) error {
+				if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") {
+					d.bytesRead.Add(op.Len)
+				}
+				return nil
+			}
+			horizon := func(uint64) vclock.Dot { return vclock.Dot{Stamp: vclock.NewStamp(time.Now().Add(-time.Second))} }
+			d.Tree = open(t, &Options{
+				FS: vfs.Faulty(d.disk, countReads), MemtableBytes: 128 << 10, Slices: 4, Shards: 1, Horizon: horizon,
+				chunkBytes: 256 << 10, maxTableBytes: 64 << 10,
+			})
+			defer func() { require.NoError(t, d.Close()) }()
+			for i := range documents {
+				d.put(i, documentBytes, 0)
+			}
+			time.Sleep(time.Minute)
+			test(t, d)
+		})
+	})
+}
+
+func (d *documentTree) put(i, size int, ttl time.Duration) {
+	putRandom(d.t, d.Tree, string(key(i)), size, ttl)
+}
+
+// overwrite replaces n random documents, with a pause after each burst. It returns the table bytes written per byte.
+func (d *documentTree) overwrite(n, burst int, pause time.Duration) float64 {
+	before := d.Metrics()
+	for range n / burst {
+		for range burst {
+			d.put(d.random.IntN(documents), documentBytes, 0)
+		}
+		time.Sleep(pause)
+		d.HorizonMoved()
+	}
+	after := d.Metrics()
+	return float64(after.FlushedBytes+after.CompactedBytes-before.FlushedBytes-before.CompactedBytes) / float64(n*documentBytes)
+}
+
+// relativeSize returns the size of the tables as a multiple of the original documents.
+func (d *documentTree) relativeSize() float64 {
+	return float64(d.Metrics().TableBytes) / (documents * documentBytes)
+}
+
+func TestLightWritesCostLikeHeavyWrites(t *testing.T) {
+	for name, c := range map[string]struct {
+		burst int
+		pause time.Duration
+	}{
+		"steady": {1, 200 * time.Millisecond},
+		"rare":   {1, 20 * time.Second},
+		"bursts": {100, 10 * time.Minute},
+	} {
+		runWithDocuments(t, name, func(t *testing.T, d *documentTree) {
+			d.overwrite(documents/2, 10, 50*time.Millisecond)
+			heavy := d.overwrite(documents, 10, 50*time.Millisecond)
+			d.overwrite(documents/2, c.burst, c.pause)
+			light := d.overwrite(documents, c.burst, c.pause)
+			t.Logf("write amplification: %.1f heavy, %.1f light; size %.2f", heavy, light, d.relativeSize())
+			require.Less(t, light, 1.5*heavy)
+			require.Less(t, d.relativeSize(), 1.7)
+
+			time.Sleep(time.Hour)
+			require.Less(t, d.relativeSize(), 1.15, "the tree settles once writes have stopped")
+		})
+	}
+}
+
+func TestLightWritesStillFreeSpace(t *testing.T) {
+	for name, remove := range map[string]func(d *documentTree, i int){
+		"deleted": func(d *documentTree, i int) { require.NoError(d.t, d.Delete(key(i))) },
+		"shrunk":  func(d *documentTree, i int) { d.put(i, 1, 0) },
+		"expired": func(d *documentTree, i int) { d.put(i, documentBytes, 20*time.Second) },
+	} {
+		runWithDocuments(t, name, func(t *testing.T, d *documentTree) {
+			for i := range documents * 2 / 5 {
+				remove(d, i)
+			}
+			d.overwrite(90, 1, time.Second)
+			require.False(t, d.shouldSettle())
+			require.Less(t, d.relativeSize(), 0.85)
+		})
+	}
+	runWithDocuments(t, "dropped", func(t *testing.T, d *documentTree) {
+		d.overwrite(60, 1, time.Second)
+		before := d.relativeSize()
+		require.NoError(t, d.DropRanges(func(yield func(lo, hi uint64) bool) {
+			const width = math.MaxUint64 / 256
+			for i := uint64(0); i < 256 && yield(i*width, i*width+width/6); i++ {
+			}
+		}))
+		d.overwrite(30, 1, time.Second)
+		require.False(t, d.shouldSettle())
+		require.Less(t, d.relativeSize(), 0.9*before)
+	})
+}
+
+func TestFillingVolumeCompactsEarly(t *testing.T) {
+	runWithDocuments(t, "light writes", func(t *testing.T, d *documentTree) {
+		forCompaction, _ := d.checkSpaceNow()
+		d.disk.SetCapacity(d.disk.Used() + forCompaction + documents*documentBytes*2/5)
+		for range 20 {
+			d.overwrite(documents/20, 1, 200*time.Millisecond)
+			require.Less(t, d.relativeSize(), 1.3)
+		}
+	})
+}
