@@ -119,9 +119,11 @@ func (t *Tree) Observe(observer func(Record)) {
 	t.observer.Store(&observer)
 }
 
-// notifyCacheAndObserver passes a record that has become visible in a memtable to the cache and the observer.
+// notifyCacheAndObserver passes a record that has become visible in a memtable to the cache, the garbage sampler and
+// the observer.
 func (t *Tree) notifyCacheAndObserver(r *Record) {
 	t.writeThroughCache(r)
+	t.recentWrites.add(r)
 	if see := t.observer.Load(); see != nil {
 		(*see)(*r)
 	}

@@ -21,9 +21,8 @@ const (
 	// samplingInterval is how often garbage is estimated. The extra nanoseconds keep it from firing together with
 	// another timer, which would make simulation tests nondeterministic.
 	samplingInterval = 10*time.Second + 37*time.Nanosecond
-	// maxSamplesPerState is how many times the garbage of an idle, unchanged tree is estimated. One sample is not
-	// enough, because it may miss a few large values. A busy tree tolerates more garbage, and takes one sample
-	// after each change of its tables.
+	// maxSamplesPerState is how many samples an idle tree takes when one is not enough, because it may miss a few
+	// large values. A busy tree tolerates more garbage, and takes one sample after each change of its tables.
 	maxSamplesPerState = 16
 	// minGarbageBytes is the least garbage that justifies a compaction.
 	minGarbageBytes = 64 << 10
@@ -49,6 +48,13 @@ type samplerState struct {
 	moves          uint64
 	settling       bool // result of shouldSettle at the last check
 	samplesOfState int
+	// samplesDue is the number of samples to take while the tree is idle or low on space. sampledAt is the time of the
+	// last such sample.
+	samplesDue int
+	sampledAt  time.Duration
+	unsampled  unsampledWrites
+	// sawLargeRecord is set once a record of largeRecordBytes has been written or sampled.
+	sawLargeRecord bool
 	// resampleAfter is the time, in Unix milliseconds, by which a significant amount of data will have expired.
 	// From then on, garbage is sampled again whenever the tombstone GC horizon advances, in case that data has
 	// become purgeable.
@@ -175,22 +181,8 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 		return false
 	}
 	w := &t.sampler
-	batches := t.stats.batches.Load()
-	moves := t.horizonMoves.Load()
 	thorough := t.isIdleOrLowOnSpace()
-	wasSettling := w.settling
-	w.settling = t.shouldSettle()
-	stateChanged := (w.settling && !wasSettling) || (thorough && batches != w.batches) ||
-		(moves != w.moves && t.o.Now().UnixMilli() > w.resampleAfter) ||
-		t.expiredBefore() > w.stripFrom ||
-		!slices.EqualFunc(v.slices, w.slices, func(a, b []*run) bool { return slices.Equal(a, b) })
-	if stateChanged {
-		w.slices = v.slices
-		w.batches = batches
-		w.moves = moves
-		w.samplesOfState = 0
-	}
-	if w.samplesOfState == maxSamplesPerState || (w.samplesOfState > 0 && !thorough) {
+	if !t.planSamples(v, thorough) {
 		t.releaseVersion(v, 0)
 		return false
 	}
@@ -199,20 +191,12 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 	found, err := t.estimateGarbage(v, thorough)
 	t.releaseVersion(v, 0)
 	if err != nil {
+		if w.samplesOfState < maxSamplesPerState {
+			w.samplesDue = max(w.samplesDue, 1)
+		}
 		return false // Ignore the read error. The next get or compaction of that table will hit it too.
 	}
-	if w.samplesOfState == 1 {
-		w.resampleAfter = math.MaxInt64
-		w.stripFrom = math.MaxInt64
-		w.expiries = nil
-	}
-	if times := expiryTimesEveryNBytes(found.strippable, minGarbageBytes); times != nil {
-		w.stripFrom = min(w.stripFrom, times[0])
-	}
-	if times := expiryTimesEveryNBytes(found.expiring, minGarbageBytes); times != nil {
-		w.resampleAfter = min(w.resampleAfter, times[0])
-	}
-	w.expiries = append(w.expiries, expiryTimesEveryNBytes(found.expiring, max(minGarbageBytes, found.read/expirySteps))...)
+	t.noteExpiryTimes(&found)
 	switch {
 	case found.mayHaveWALCopies:
 		// Flush and release the WAL first. A compaction must not purge records that recovery could still replay
@@ -227,6 +211,31 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 	t.mu.Unlock()
 	wake(t.compactSignal)
 	return again
+}
+
+// noteExpiryTimes records when enough of the sampled data will have expired to justify another sample.
+func (t *Tree) noteExpiryTimes(found *garbageEstimate) {
+	w := &t.sampler
+	if w.samplesOfState == 1 {
+		w.resampleAfter = math.MaxInt64
+		w.stripFrom = math.MaxInt64
+		w.expiries = nil
+	}
+	step := max(minGarbageBytes, found.read/expirySteps)
+	w.expiries = append(w.expiries, expiryTimesEveryNBytes(found.expiring, step)...)
+	w.expiries = w.expiries[max(len(w.expiries)-maxSamplesPerState*expirySteps, 0):]
+
+	// Half a step ensures that a sample is due by the time that Expired makes the horizon advance.
+	step = max(minGarbageBytes, step/2)
+	if t.space.refusingPuts.Load() {
+		step = minGarbageBytes
+	}
+	if times := expiryTimesEveryNBytes(found.strippable, step); times != nil {
+		w.stripFrom = min(w.stripFrom, times[0])
+	}
+	if times := expiryTimesEveryNBytes(found.expiring, step); times != nil {
+		w.resampleAfter = min(w.resampleAfter, times[0])
+	}
 }
 
 // isWorthReclaiming reports whether an idle or nearly full tree should compact data of the given total size to free
@@ -473,6 +482,9 @@ func (t *Tree) simulateCompaction(v *version, cursors []cursor, scale float64, p
 		r := merged.Record()
 		if n%yieldRecords == 0 || len(r.Value) > stepBytes/yieldRecords {
 			t.sampler.pacer.MaybePause()
+		}
+		if len(r.Value) >= largeRecordBytes {
+			t.sampler.sawLargeRecord = true
 		}
 		if purgeable(r) {
 			continue

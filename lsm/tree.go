@@ -85,6 +85,7 @@ type Tree struct {
 	writeStop         stopDetector
 	pacing            pacingState
 	sampler           samplerState
+	recentWrites      recentWrites
 	space             spaceState
 	leftovers         leftoverFiles
 	// horizonMoves counts the calls of HorizonMoved. A change tells the garbage sampler that more tombstones may be
