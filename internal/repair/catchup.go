@@ -205,6 +205,8 @@ type antiEntropyPass struct {
 	differed ring.Set
 	// notBefore is the earliest time at which the pass may continue.
 	notBefore time.Time
+	// scannedBytes is the size of the local keys and values that the pass has read, also in failed attempts.
+	scannedBytes int64
 }
 
 func (x *antiEntropyPass) isDone() bool { return x.remaining.Partitions.Len() == 0 }
@@ -228,6 +230,7 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, peerUID uint64) (finished
 		chunk.Partitions = nil
 	}
 	result, err := r.RunAntiEntropyExchange(r.life.Context(), peerUID, chunk)
+	x.scannedBytes += result.scannedBytes
 	if err != nil {
 		r.life.Logger.Debug("kvstore: exchange", "peer", peerUID, "err", err)
 		x.notBefore = run.Now().Add(passRetryDelay)

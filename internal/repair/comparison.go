@@ -70,6 +70,8 @@ type replicaComparison struct {
 	salvage bool
 	// routine is set for periodic, low-priority anti-entropy.
 	routine bool
+	// maxScanBytes limits the keys and values in one scan, unless it is zero. scannedBytes is the total of all scans.
+	maxScanBytes, scannedBytes int64
 }
 
 // selectPartitions chooses the partitions to compare with the peer. If none are requested, it chooses all
@@ -246,6 +248,7 @@ func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDiges
 	c.reportGCLagToThrottle()
 	now := timer.resumedAt
 	unclocked := 0
+	scannedBefore := c.scannedBytes
 	for rec, err := range c.scanLocalRecords(horizon) {
 		if err != nil {
 			return nil, read, errs.FromEngine(err)
@@ -256,13 +259,15 @@ func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDiges
 			unclocked = 0
 		}
 		// Stop only where the token changes, because all records with the same token must be compared together.
-		full := now.After(until) || len(s) >= maxRecordsPerTree
+		tooLarge := c.maxScanBytes > 0 && c.scannedBytes-scannedBefore >= c.maxScanBytes
+		full := now.After(until) || len(s) >= maxRecordsPerTree || tooLarge
 		atNewToken := read > 0 && last < rec.Token
 		if full && atNewToken {
 			c.Hi = last
 			break
 		}
 		read++
+		c.scannedBytes += int64(len(rec.Key) + len(rec.Value))
 		if read%recordsPerPause == 0 {
 			if err := c.yieldToClients(ctx, &timer); err != nil {
 				return nil, read, err

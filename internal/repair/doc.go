@@ -5,7 +5,7 @@
 //	checksums  two owners compare checksums to skip equal partitions   checksums.go
 //	catch-up   background anti-entropy repairs recent writes           catchup.go
 //	deletes    a node with a full disk fetches the deletes it missed   fulldisk.go
-//	verify     daily anti-entropy compares all records, however old    exchange.go
+//	verify     daily anti-entropy compares all records, however old    verify.go
 //	round      all owners agree on which tombstones may be purged      round*.go
 //	recovery   an owner that lost data gets it back                    recovery.go, recovery_fetch.go
 //	batch      an owner stores the hints and repairs that it receives  batch.go

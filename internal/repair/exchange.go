@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -70,6 +69,8 @@ type ExchangeChunk struct {
 	// forRepairRequests is set if the only goal is to fetch writes that this node has missed. The exchange then
 	// succeeds even if the peer has no disk space for the records that this node sends in return.
 	forRepairRequests bool
+	// maxScanBytes, if not zero, ends the token range once this node has scanned that many bytes of keys and values.
+	maxScanBytes int64
 }
 
 // An ExchangeResult describes the work done by one anti-entropy exchange.
@@ -83,6 +84,8 @@ type ExchangeResult struct {
 
 	// read is the number of local records that were scanned.
 	read int
+	// scannedBytes is the size of their keys and values.
+	scannedBytes int64
 	// differed holds the partitions that had differences, or that the peer skipped.
 	differed ring.Set
 	// horizons holds the peer's tombstone GC horizon for each partition. Only the entries of the requested
@@ -132,6 +135,7 @@ func (r *Repair) RunAntiEntropyExchange(ctx context.Context, peerUID uint64, chu
 		credit: replica.BatchBytes, replicaComparison: replicaComparison{
 			repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.newestTimestampToCompare(),
 			aboveHorizon: chunk.AboveHorizon, routine: chunk.Purpose == Routine, salvage: chunk.Purpose >= recoverFromIntact}}
+	x.maxScanBytes = chunk.maxScanBytes
 	switch chunk.Purpose {
 	case beforeGC:
 		x.cutoff = beforeGCCutoff
@@ -155,6 +159,7 @@ func (r *Repair) RunAntiEntropyExchange(ctx context.Context, peerUID uint64, chu
 	}
 	last := x.Hi
 	err := x.run(requested)
+	x.result.scannedBytes = x.scannedBytes
 	x.result.End = x.Hi
 	x.result.Last = x.Hi >= last
 
@@ -373,46 +378,4 @@ func (x *outgoingExchange) hasRecordArrivedSinceScan(d merkle.Difference, salt m
 		arrived = arrived || salt.Short(kr.Digest()) == d.Short
 	})
 	return arrived
-}
-
-const (
-	// verifyEvery is the interval between full comparisons with one peer. A restart forgets when the last
-	// comparison ran, so the first one is scheduled at a random point in the interval. Even a node that restarts
-	// often then averages about one comparison per interval.
-	verifyEvery = 24 * time.Hour
-	// verifyPoll is how often a node checks whether a daily full comparison is due. The extra nanoseconds keep the
-	// timer from firing at the same instant as another, which would make simulation tests nondeterministic.
-	verifyPoll = 10*time.Second + 41*time.Nanosecond
-)
-
-// verifyLoop compares all records, however old, with each peer once a day. This detects data that a disk has lost,
-// which the checksums computed at write time cannot. It is a separate loop because a full comparison may take days.
-func (r *Repair) verifyLoop() {
-	type dailyAntiEntropyPass struct {
-		antiEntropyPass
-		due time.Time
-	}
-	all := map[uint64]*dailyAntiEntropyPass{}
-	draw := r.store.Self.Rand(run.MixBits(r.store.Self.Actor))
-	for r.life.SleepUnlessStopped(verifyPoll + r.store.Self.TimerJitter()) {
-		v := r.cluster.View()
-		if v == nil || r.store.Loading.PendingPartitions() != nil {
-			continue
-		}
-		maps.DeleteFunc(all, func(uid uint64, _ *dailyAntiEntropyPass) bool { return v.PartitionsSharedWith(uid) == nil })
-		for _, uid := range r.antiEntropyPeers(v) {
-			if all[uid] == nil {
-				all[uid] = &dailyAntiEntropyPass{due: run.Now().Add(time.Duration(draw.Int64N(int64(verifyEvery))))}
-			}
-			x := all[uid]
-			if x.isDone() && run.Now().After(x.due) {
-				*x = dailyAntiEntropyPass{
-					antiEntropyPass{remaining: ExchangeChunk{Partitions: v.PartitionsSharedWith(uid)}}, run.Now().Add(verifyEvery),
-				}
-			}
-			for x.canContinueNow() {
-				r.exchangeNextChunk(&x.antiEntropyPass, uid)
-			}
-		}
-	}
 }

@@ -43,6 +43,7 @@ const (
 	keyHorizon        = "horizon/"        // "horizon/N" holds the tombstone GC horizons of partitions 64*N to 64*N+63
 	KeyHintsClosed    = "node/hint-floor" // the timestamp up to which sloppy-quorum hints are rejected, 8 bytes
 	KeyExchange       = "exchange/"       // "exchange/P", where P has 5 digits, holds the epoch of partition P's repair request
+	KeyVerify         = "verify/"         // "verify/UID" holds the next token of an unfinished full comparison with that member, 8 bytes
 )
 
 // SystemKeys stores the node's metadata as system keys. Writes are always synced, regardless of the sync policy. Only one
