@@ -16,7 +16,7 @@ import (
 //
 //	memtable pressure     rises as the memtables fill from memtablePressureStart to memtablePressureFull of their
 //	                      total capacity
-//	compaction pressure   rises with the number of sorted runs per keyspace slice, and with the bytes above the
+//	compaction pressure   rises with the overdue sorted runs of a keyspace slice, and with the bytes above the
 //	                      bottom runs (see compaction.WritePressure)
 //
 // Under pressure, writers are limited to the flush rate times a factor that falls as pressure rises. The write rate
@@ -360,8 +360,7 @@ const (
 	// the writers, so compactions can afford to pause despite a backlog.
 	slowFillTime = 2 * time.Second
 	// highPressure is the compaction backlog, on a scale from 0 to 1, above which compactions stop pausing even if
-	// writers are slow. A large tree would often exceed a lower threshold, because it has many sorted runs,
-	// especially after a bulk load.
+	// writers are slow. A large tree would often exceed a lower threshold after a bulk load.
 	highPressure = 0.75
 	// mildPressure is the compaction backlog, on a scale from 0 to 1, above which Erase runs without pauses.
 	mildPressure = 0.25

@@ -263,7 +263,7 @@ func TestRegulate(t *testing.T) {
 		tree := open(t, o)
 		defer func() { require.NoError(t, tree.Close()) }()
 		require.Zero(t, tree.Metrics().DebtBytes)
-		for range maxRuns * 7 / 10 { // half way from softRuns to the end
+		for range (compaction.MaxWaitingRuns + maxRuns) / 2 { // halfway from no pressure to a stall
 			require.NoError(t, tree.Put(key(0), nil))
 			require.NoError(t, tree.Flush())
 		}

@@ -142,7 +142,7 @@ func BacklogBytes(slices [][]Run, c PickOptions) uint64 {
 
 // These thresholds define the range over which WritePressure rises from 0 to 1.
 const (
-	softRuns  = 0.4 // fraction of maxRuns at which write throttling starts
+	softRuns  = 0.9 // fraction of maxRuns at which write throttling starts at the latest
 	softWaste = 0.7 // ratio of upper-level to bottom-level bytes at which write throttling starts
 	hardWaste = 1.1
 )
@@ -152,9 +152,9 @@ const (
 // relative to the bottom level. The first c.SlackBytes of the upper levels do not count.
 func WritePressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	var above, below float64
-	runCount := 0
+	p := -1.0
 	for _, runs := range all {
-		runCount = max(runCount, len(runs))
+		p = max(p, runPressure(runs, float64(maxRuns)))
 		if !slices.ContainsFunc(runs, func(r Run) bool { return r.Level == Bottom }) {
 			// This keyspace slice has no bottom level yet, so it would inflate the ratio of upper-level to
 			// bottom-level bytes.
@@ -168,13 +168,28 @@ func WritePressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 			}
 		}
 	}
-	soft := softRuns * float64(maxRuns)
-	p := (float64(runCount) - soft) / (float64(maxRuns) - soft)
 	if below > 0 {
 		waste := (above - float64(c.SlackBytes)) / below / c.upperLevelSizeFactor()
 		p = max(p, (waste-softWaste)/(hardWaste-softWaste))
 	}
 	return min(p, 1)
+}
+
+// runPressure returns the write pressure from the number of runs in one keyspace slice. A large slice has many levels,
+// each with up to RunsPerTier runs even if compactions keep up. Pressure starts only when the levels together exceed
+// that by another RunsPerTier runs, which allows for the flushes during a paced compaction. Runs that wait for a
+// bottom compaction cause no pressure either.
+func runPressure(runs []Run, maxRuns float64) float64 {
+	var perLevel [Bottom + 1]int
+	tolerated := float64(RunsPerTier)
+	for _, r := range runs {
+		perLevel[r.Level]++
+		if perLevel[r.Level] <= RunsPerTier {
+			tolerated++
+		}
+	}
+	tolerated = min(max(tolerated, MaxWaitingRuns), softRuns*maxRuns)
+	return (float64(len(runs)) - tolerated) / (maxRuns - tolerated)
 }
 
 // pickIfTooManyLevel0Runs picks MaxLevel0Inputs level 0 runs from a keyspace slice that has more than that.

@@ -385,6 +385,7 @@ func TestSlack(t *testing.T) {
 }
 
 func TestPressure(t *testing.T) {
+	deep := join(runs(Bottom, 1, 10_000), runs(3, 5, 216), runs(2, 5, 36), runs(1, 5, 6))
 	for _, c := range []struct {
 		name   string
 		slices [][]Run
@@ -392,8 +393,12 @@ func TestPressure(t *testing.T) {
 	}{
 		{"nothing", [][]Run{nil}, 0},
 		{"a bottom and as much as the picker leaves", [][]Run{join(runs(Bottom, 1, 1000), runs(0, 5, 100))}, 0},
-		{"few runs", [][]Run{runs(0, 16, 1)}, 0},
-		{"runs", [][]Run{runs(0, 28, 1), runs(0, 3, 1)}, 0.5},
+		{"few runs", [][]Run{runs(0, MaxWaitingRuns, 1)}, 0},
+		{"runs", [][]Run{runs(0, 29, 1), runs(0, 3, 1)}, 0.5},
+		{"many levels, none due", [][]Run{join(deep, runs(0, 5, 1))}, 0},
+		{"many levels, flushes during a compaction", [][]Run{join(deep, busy(runs(0, 6, 1)), runs(0, 3, 1))}, 0},
+		{"many levels, behind", [][]Run{join(deep, runs(0, 18, 1))}, 0.5},
+		{"many levels, about to stall", [][]Run{join(deep, runs(0, 6, 1), runs(4, 6, 1), runs(5, 6, 1), runs(6, 6, 1))}, 1},
 		{"too many runs", [][]Run{runs(0, 50, 1)}, 1},
 		{"waste", [][]Run{runs(Bottom, 1, 500), join(runs(Bottom, 1, 500), runs(1, 10, 100))}, 0.5},
 		{"the first bottom", [][]Run{runs(Bottom, 1, 500), runs(0, 10, 100)}, 0},
