@@ -55,6 +55,8 @@ type samplerState struct {
 	unsampled  unsampledWrites
 	// sawLargeRecord is set once a record of largeRecordBytes has been written or sampled.
 	sawLargeRecord bool
+	// ingestedBytes is an earlier value of the metric, kept to detect newly ingested tables.
+	ingestedBytes uint64
 	// resampleAfter is the time, in Unix milliseconds, by which a significant amount of data will have expired.
 	// From then on, garbage is sampled again whenever the tombstone GC horizon advances, in case that data has
 	// become purgeable.

@@ -90,8 +90,11 @@ func (t *Tree) planSamples(v *version, thorough bool) bool {
 		w.moves = moves
 		w.samplesOfState = 0
 		w.samplesDue = max(w.samplesDue, 1)
-		// The first samples after Open show whether the tables have large records.
-		if w.n == 0 || refusingPuts || w.sawLargeRecord || (w.settling && tablesChanged) {
+		// Tables from before Open and ingested tables may have large records that nobody has seen yet.
+		ingested := t.stats.ingestedBytes.Load()
+		hasUnknownTables := w.n == 0 || ingested != w.ingestedBytes
+		w.ingestedBytes = ingested
+		if hasUnknownTables || w.sawLargeRecord || refusingPuts {
 			w.samplesDue = maxSamplesPerState
 		}
 	}
