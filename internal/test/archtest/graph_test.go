@@ -66,7 +66,7 @@ var graph = map[string]edges{
 	"lsm": {
 		imports: []string{"vclock", "lsm/vfs", "lsm/internal/audit", "lsm/internal/base", "lsm/internal/wal", "lsm/internal/memtable",
 			"lsm/internal/table", "lsm/internal/manifest", "lsm/internal/compaction", "lsm/internal/offheap", "lsm/internal/cache", "lsm/internal/defences",
-			"internal/base/filename", "internal/base/outlet", "internal/base/prefetch", "internal/base/pace", "internal/base/run", "internal/base/worst"},
+			"internal/base/filename", "internal/base/outlet", "internal/base/prefetch", "internal/base/pace", "internal/base/run", "internal/base/scalemodel", "internal/base/worst"},
 		modules: []string{xxhash, xsync, xtime},
 		tests:   []string{"internal/base/group", compress}, // the latter of the second reader of FORMAT.md
 	},
@@ -74,6 +74,7 @@ var graph = map[string]edges{
 	// Between nodes.
 	"internal/base/group":      {imports: []string{"ring"}, modules: []string{xxhash}},
 	"internal/base/cgroup":     {},
+	"internal/base/scalemodel": {},
 	"internal/base/filename":   {},
 	"internal/base/names":      {},
 	"internal/base/older":      {imports: []string{"internal/bridge"}},
