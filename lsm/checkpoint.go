@@ -476,7 +476,7 @@ func (n systemRecords) readFromDir(c *dirChecker, names []string) error {
 			dir = c.cold
 		}
 		if m.MaxToken == SystemToken && !state.Dropped[m.ID].Contains(SystemToken) {
-			if err := n.readTable(c.fsys, path.Join(dir, base.TableName(m.ID)), m.Meta); err != nil {
+			if err := visitTableFrom(c.fsys, path.Join(dir, base.TableName(m.ID)), m.Meta, SystemToken, n.add); err != nil {
 				return err
 			}
 		}
@@ -502,7 +502,8 @@ func (n systemRecords) readFromDir(c *dirChecker, names []string) error {
 	return err
 }
 
-func (n systemRecords) readTable(fsys vfs.FS, name string, m table.Meta) error {
+// visitTableFrom calls visit for the records of a table file whose tokens are at least lo.
+func visitTableFrom(fsys vfs.FS, name string, m table.Meta, lo uint64, visit func(*Record)) error {
 	f, err := fsys.Open(name)
 	if err != nil {
 		return err
@@ -511,9 +512,9 @@ func (n systemRecords) readTable(fsys vfs.FS, name string, m table.Meta) error {
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
-	it := r.Iter(SystemToken, SystemToken)
+	it := r.Iter(lo, SystemToken)
 	for it.Next() {
-		n.add(it.Record())
+		visit(it.Record())
 	}
 	return errors.Join(it.Close(), r.Close())
 }

@@ -94,6 +94,7 @@ func (t *Tree) pickTableForColdTier() (*run, *tableFile) {
 // moveTableToCold moves table f of run r to the cold directory.
 func (t *Tree) moveTableToCold(r *run, f *tableFile) error {
 	cold := &tableFile{t: t, Table: f.Table, walCopiesUntil: f.walCopiesUntil, purged: f.purged, firstUnpurged: f.firstUnpurged}
+	cold.systemBalance = f.systemBalance
 	cold.Cold = true
 	pinned := t.pinTable(f.ID)
 	if pinned != f {

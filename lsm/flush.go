@@ -320,6 +320,7 @@ type pendingTable struct {
 	// firstUnpurged is the table's first record that may become purgeable when the tombstone GC horizon advances.
 	firstUnpurged     unpurgedRecord
 	hasCausalOrSystem bool
+	systemBalance     int64
 	// table and err are the result of finish, and are valid once done is closed. The table takes ownership of the
 	// open file later, in awaitPendingTables.
 	table *tableFile
@@ -333,6 +334,7 @@ func (b *pendingTable) finish(t *Tree) {
 	if err == nil {
 		b.Meta = meta
 		b.table = &tableFile{t: t, Table: b.Table, firstUnpurged: b.firstUnpurged, onlyPlainUserRecords: !b.hasCausalOrSystem}
+		b.table.systemBalance = b.systemBalance
 		if err = b.table.loadMetadata(table.WithCachedTail(b.file, meta)); err != nil {
 			_ = b.table.discard() // This only frees memory, so it cannot fail.
 		}
@@ -413,7 +415,12 @@ func (o *runWriter) ensureTableFor(token, maxBytes uint64) error {
 // for each record added to that table.
 func (o *runWriter) noteRecord(r *Record) {
 	o.lastToken = r.Token
-	o.current.hasCausalOrSystem = o.current.hasCausalOrSystem || r.Kind == Causal || r.Token >= FirstSystemToken
+	if r.Token >= FirstSystemToken {
+		o.current.hasCausalOrSystem = true
+		o.current.systemBalance += keyBalance(r)
+	} else if r.Kind == Causal {
+		o.current.hasCausalOrSystem = true
+	}
 }
 
 // beginTable starts a table of keyspace slice s.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/lsm/internal/compaction"
+	"example.com/kvstore/lsm/internal/manifest"
 )
 
 // stats are the counters behind Metrics.
@@ -255,13 +256,34 @@ func (t *Tree) EstimatedKeys() int64 {
 				n := float64(f.Count - min(v.droppedRecords(f), f.Count))
 				if alive != nil {
 					keys += n * *alive
-				} else {
-					keys += n * (1 - 2*float64(f.Tombstones)/float64(max(f.Count, 1)))
+				} else if f.MinToken < FirstSystemToken {
+					keys += n * (1 - (2*float64(f.Tombstones)+float64(f.systemBalance))/float64(max(f.Count, 1)))
 				}
 			}
 		}
 	}
 	return int64(math.Round(max(keys, 0)))
+}
+
+// keyBalance returns what an unsampled record adds to the number of keys.
+func keyBalance(r *Record) int64 {
+	if r.Kind == Tombstone {
+		return -1
+	}
+	return 1
+}
+
+// maxBalancedTableBytes is the size up to which Open counts a table's system records. Larger tables wait for the first
+// sample, so that a backlog of hints does not delay Open.
+const maxBalancedTableBytes = 1 << 20
+
+// readSystemBalance computes tableFile.systemBalance for a small table that has both user and system records. It
+// ignores errors: they only affect an estimate, and the reads that need the table report them.
+func (t *Tree) readSystemBalance(m *manifest.Table) (balance int64) {
+	if m.MinToken < FirstSystemToken && m.MaxToken >= FirstSystemToken && m.Bytes <= maxBalancedTableBytes {
+		_ = visitTableFrom(t.o.FS, t.tableName(m), m.Meta, FirstSystemToken, func(r *Record) { balance += keyBalance(r) })
+	}
+	return balance
 }
 
 // netKeysAddedByMemtables estimates the net number of keys that the memtables add to the tree.

@@ -65,3 +65,27 @@ func TestEstimateBesideSystemKeys(t *testing.T) {
 		require.EqualValues(t, 201, tree.EstimatedKeys())
 	})
 }
+
+func TestEstimateOmitsSystemKeysBeforeTheFirstSample(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := small(vfs.NewMem(1))
+		o.MemtableBytes = 1 << 20
+		o.Slices = 1
+		tree := open(t, o)
+		defer func() { tree.Close() }()
+		fill(t, tree, 0, 10)
+		dot := vclock.Dot{Stamp: 1, Actor: 1}
+		for i := range 70 {
+			r := Record{Token: SystemToken - uint64(i%2), Key: key(i), Min: dot, Max: dot, Kind: Value}
+			if i < 5 {
+				r.Kind = Tombstone
+			}
+			require.NoError(t, tree.Apply([]Record{r}))
+		}
+		require.NoError(t, tree.Flush())
+		require.EqualValues(t, 10, tree.EstimatedKeys())
+		require.NoError(t, tree.Close())
+		tree = open(t, o)
+		require.EqualValues(t, 10, tree.EstimatedKeys())
+	})
+}

@@ -358,6 +358,11 @@ func (r *recovery) replay(extent wal.ExpectedBounds) error {
 		t.ghost.lastDurableSegment = found.At.Segment
 	}
 	t.stats.replayedBytes.Store(found.Bytes)
+	// Close records the end of the log, so a log that goes on beyond that point was not closed.
+	end := base.LogEnd{Segment: found.At.Segment, Sequence: found.At.Sequence}
+	if found.Bytes > 0 && end != extent.Closed && !damaged && !r.hasCheckpoint {
+		t.o.Logger.Warn("lsm: starting after a crash: the last run did not shut down cleanly", "replayed_bytes", found.Bytes)
+	}
 	if damaged {
 		t.o.Logger.Error("lsm: the log is damaged; records after the damage are lost", "error", err)
 		found.Live = slices.DeleteFunc(found.Live, func(n uint64) bool { return n >= found.Damaged })
@@ -525,7 +530,7 @@ func (r *recovery) installFirstVersion(state *manifest.State) {
 		v.slices = make([][]*run, state.Slices)
 		var all []*tableFile
 		for _, f := range state.Tables {
-			all = append(all, &tableFile{t: t, Table: f})
+			all = append(all, &tableFile{t: t, Table: f, systemBalance: t.readSystemBalance(&f)})
 		}
 		v.replaceRuns(nil, all)
 	})

@@ -104,6 +104,9 @@ type tableFile struct {
 	walCopiesUntil uint64
 	// onlyPlainUserRecords is set if the table is known to have no causal or system records.
 	onlyPlainUserRecords bool
+	// systemBalance is the number of system records that are not tombstones, minus the number that are. It is 0 for a
+	// large table from before Open.
+	systemBalance int64
 	// purged is set if compacting this table again would probably drop no more tombstones. For that, the table must
 	// come from a compaction of all runs of its keyspace slice. The estimated tombstone GC horizon must also have
 	// passed all of the table's records by then.
