@@ -38,7 +38,7 @@ func BenchmarkRequest(b *testing.B) {
 	token, err := s.logIn(ctx, "ann")
 	require.NoError(b, err)
 	for b.Loop() {
-		require.NoError(b, s.db.Touch(ctx, sessionsOf("ann").Key(token), sessionIdle))
+		require.NoError(b, s.db.Touch(ctx, sessionKey("ann", token), sessionIdle))
 		_, err := s.allow(ctx, "ann")
 		require.NoError(b, err)
 	}

@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"time"
 
@@ -48,14 +50,20 @@ func (s *shop) enabled(name string) bool {
 
 func sessionsOf(user string) kvstore.Group { return kvstore.Group("sessions/" + user) }
 
+// sessionKey hashes the token, because keys appear in errors, reports and backups.
+func sessionKey(user, token string) string {
+	hash := sha256.Sum256([]byte(token))
+	return sessionsOf(user).Key(hex.EncodeToString(hash[:16]))
+}
+
 func (s *shop) logIn(ctx context.Context, user string) (token string, err error) {
 	token = rand.Text()
-	_, err = s.db.Put(ctx, sessionsOf(user).Key(token), nil, kvstore.TTL(sessionIdle))
+	_, err = s.db.Put(ctx, sessionKey(user, token), nil, kvstore.TTL(sessionIdle))
 	return token, err
 }
 
 func (s *shop) useSession(ctx context.Context, user, token string) error {
-	key := sessionsOf(user).Key(token)
+	key := sessionKey(user, token)
 	it, err := s.db.Get(ctx, key, kvstore.Strong)
 	if err != nil {
 		return err // ErrNotFound if there is none

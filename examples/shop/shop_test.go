@@ -78,7 +78,7 @@ func TestSessionIsRenewedAfterASixteenthOfItsTTL(t *testing.T) {
 		require.NoError(c.T, err)
 		expiryAfterUse := func() time.Time {
 			require.NoError(c.T, s.useSession(ctx, "ann", token))
-			it, err := s.db.Get(ctx, sessionsOf("ann").Key(token))
+			it, err := s.db.Get(ctx, sessionKey("ann", token))
 			require.NoError(c.T, err)
 			return it.Expires
 		}
@@ -250,5 +250,18 @@ func TestTheNightlyJobEndsWithItsCaller(t *testing.T) {
 			return nil
 		}))
 		require.True(c.T, ran, "the next instance starts over")
+	})
+}
+
+func TestStoredKeyIsNoSessionToken(t *testing.T) {
+	kvtest.Run(t, 1, &kvtest.Options{Nodes: 1}, func(c *kvtest.Cluster) {
+		c.Ready()
+		s := &shop{db: c.Node(0)}
+		token, err := s.logIn(ctx, "ann")
+		require.NoError(c.T, err)
+		it, err := s.db.Get(ctx, sessionKey("ann", token))
+		require.NoError(c.T, err)
+		require.NotContains(c.T, it.Key, token)
+		require.ErrorIs(c.T, s.useSession(ctx, "ann", it.Name()), kvstore.ErrNotFound)
 	})
 }

@@ -193,7 +193,7 @@ func TestRefusalsAreBounded(t *testing.T) {
 		require.Equal(t, maxRefusals+1, strings.Count(log.String(), "access denied"))
 		require.Less(t, log.Len(), maxRefusals*400)
 		require.Contains(t, log.String(), `has ended" grant=shop remote=127.0.0.1:5 protocol=http operation=leave`)
-		require.Contains(t, log.String(), `users/1\"" omitted_before=7`)
+		require.Contains(t, log.String(), `users/\"" omitted_before=7`)
 		require.NotContains(t, log.String(), "secret")
 	})
 }
@@ -250,5 +250,29 @@ func BenchmarkVerdict(b *testing.B) {
 				verdict()
 			}
 		})
+	}
+}
+
+func TestRefusalLogsOnlyWhatTheGrantLooksAt(t *testing.T) {
+	var log bytes.Buffer
+	j := New(slog.New(slog.NewTextHandler(&log, nil)))
+	read := []string{"sessions/", "a-prefix-that-is-longer-than-any-key/"}
+	require.NoError(t, j.Set([]Grant{{Name: "web", Tokens: []string{"t"}, Read: read}}))
+	c := j.WithToken(here, "t")
+	for _, row := range []struct {
+		class          Class
+		target, logged string
+	}{
+		{Write, group.Key("sessions/ann", "SECRET"), "sessions/ann"},
+		{ReadWrite, "sessions/SECRET", "sessions/"},
+		{Read, "reset:SECRET", "reset:"},
+		{Read, "SECRET", "S"},
+		{List, "reset/SECRET", "reset/"},
+		{Follow, "reset/SECRET", "reset/"},
+	} {
+		log.Reset()
+		require.ErrorContains(t, c.Check("call", row.class, row.target), "SECRET", "the caller knows its own key")
+		require.Contains(t, log.String(), `\"`+row.logged+`\"`)
+		require.NotContains(t, log.String(), "SE")
 	}
 }

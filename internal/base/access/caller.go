@@ -3,6 +3,7 @@ package access
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/bits"
 	"regexp"
@@ -207,13 +208,38 @@ func (c *Caller) logAndDeny(r *rights, operation string, class Class, target str
 	err := ErrRevoked
 	if r != nil {
 		missing, advice := r.describeMissingRight(class, target)
-		why = fmt.Errorf("%w: %s", ErrDenied, missing)
-		err = wording.Errorf("%w; "+advice, why)
+		err = wording.Errorf("%w: %s; "+advice, ErrDenied, missing)
+		why = errors.New(cmp.Or(r.describeDeniedKeysForLog(class, target), missing))
 	}
 	if c.authorizer != nil {
 		c.authorizer.audit.logRefusal(c.from, cmp.Or(r, &rights{name: "(revoked)"}).name, operation, why)
 	}
 	return err
+}
+
+// describeDeniedKeysForLog names the missing right, but quotes only the part of target that the grant looks at. The rest
+// may be a secret, such as a session's token. It returns "" if the class does not apply to keys.
+func (r *rights) describeDeniedKeysForLog(class Class, target string) string {
+	verb := "read"
+	switch {
+	case class == Write, class == ReadWrite && !r.write.coversKey(target):
+		verb = "write"
+	case class != Read && class != ReadWrite && class != List && class != Follow:
+		return ""
+	}
+	mayNot := fmt.Sprintf("the grant %q may not %s ", r.name, verb)
+	name, _, inGroup := group.Split(target)
+	if !inGroup {
+		name, inGroup = group.ParsePrefix(target)
+	}
+	if inGroup {
+		return mayNot + fmt.Sprintf("the group %.*q", maxQuotedRunes, name)
+	}
+	start := target[:max(r.read.relevantBytes(target), r.write.relevantBytes(target))]
+	if start == "" {
+		return mayNot + "the requested keys"
+	}
+	return mayNot + fmt.Sprintf("the requested keys, which begin with %.*q", maxQuotedRunes, start)
 }
 
 // describeMissingRight returns a text that names the missing right, and advice on how to get it.

@@ -2,6 +2,7 @@ package access
 
 import (
 	"slices"
+	"sort"
 	"strings"
 )
 
@@ -15,6 +16,8 @@ type prefixTree struct {
 	// for {"user/a", "user/b"} has the branch bytes 'a' and 'b'.
 	branches    []*prefixTree
 	branchBytes []byte
+	// longest is the length of the longest prefix in this subtree.
+	longest int
 }
 
 var allKeys = &prefixTree{}
@@ -39,7 +42,7 @@ func buildPrefixTree(sorted []string) *prefixTree {
 	case 0:
 		return nil
 	case 1:
-		return &prefixTree{shared: sorted[0]}
+		return &prefixTree{shared: sorted[0], longest: len(sorted[0])}
 	}
 	first := sorted[0]
 	last := sorted[len(sorted)-1]
@@ -53,7 +56,9 @@ func buildPrefixTree(sorted []string) *prefixTree {
 		for n < len(sorted) && sorted[n][at] == sorted[0][at] {
 			n++
 		}
-		p.branches = append(p.branches, buildPrefixTree(sorted[:n]))
+		branch := buildPrefixTree(sorted[:n])
+		p.longest = max(p.longest, branch.longest)
+		p.branches = append(p.branches, branch)
 		p.branchBytes = append(p.branchBytes, sorted[0][at])
 		sorted = sorted[n:]
 	}
@@ -97,6 +102,21 @@ func (p *prefixTree) narrowPrefixToCoveredNames(prefix string) (longer string, o
 func (p *prefixTree) overlapsPrefix(prefix string) bool {
 	_, ok := p.narrowPrefixToCoveredNames(prefix)
 	return ok
+}
+
+// relevantBytes returns the length of the start of name that shows whether the set covers it. That is the matching
+// prefix, or else everything up to the first byte that rules all prefixes out. For legibility, the latter extends to the
+// next "/" or ":", provided that it gets no longer than the longest prefix.
+func (p *prefixTree) relevantBytes(name string) int {
+	if p == nil {
+		return 0
+	}
+	if p.covers(name) {
+		return len(p.subtreeThatMayMatch(name).shared)
+	}
+	name = name[:min(len(name), p.longest)]
+	matching := sort.Search(len(name), func(i int) bool { return !p.overlapsPrefix(name[:i+1]) })
+	return min(matching+max(strings.IndexAny(name[matching:], "/:"), 0)+1, len(name))
 }
 
 func (p *prefixTree) coversAll() bool { return p.isLeaf() && p.shared == "" }
