@@ -21,7 +21,6 @@ import (
 func init() {
 	bridge.UnwrapDB = dbInternalsOf
 	bridge.UnwrapOptions = func(options any) bridge.Options { return optionsInternals{options.(*Options)} }
-	bridge.StatusAdvice = func(status any) string { return status.(*Status).adviceWithoutFieldWarnings() }
 	bridge.RecordToItem = copyRecordToItem
 	bridge.MutatorField = pointerToMutatorField
 	bridge.StatesOnlyOption = crdtStatesOnly

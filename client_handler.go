@@ -163,12 +163,20 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	}
 	scan := s.db.coord.NewScan(coord.Level(level), query)
 	scan.Resume(q.Number)
+	timer := s.db.newScanTimer(query.Prefix)
+	timer.isNew = q.Number == 0
+	if q.Number != 0 || timer.readsAllKeys() {
+		timer.resume(scan)
+	}
 	watch := s.db.startStopwatch(callScan, level)
 	results, from, more, err := s.nextAuthorizedPage(ctx, scan, q.Caller)
-	watch.recordScanPage(query.Prefix, q.Number == 0, err)
+	timer.recordPage(ctx, &watch, err)
 	var page wire.ReplyPage
 	page.Lender = scan
 	added := page.Add(results)
+	if more || added < len(results) {
+		timer.pause(scan, more)
+	}
 	if added < len(results) {
 		page.More = true
 		page.Body = []byte(results[added-1].Item.Key)

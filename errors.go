@@ -197,6 +197,10 @@ type ConflictError struct {
 
 // Error returns a one-line message that ends with the outcome.
 func (e *ConflictError) Error() string {
+	if e.Refused && len(e.Item.siblings) > 1 {
+		return fmt.Sprintf("kvstore: the write was refused, and key %s has concurrent values (siblings); merge them with Update; outcome: %v",
+			QuoteKey(e.Item.Key), e.outcome)
+	}
 	if e.Refused {
 		return fmt.Sprintf("kvstore: the condition does not hold for key %s; outcome: %v", QuoteKey(e.Item.Key), e.outcome)
 	}

@@ -6,12 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"example.com/kvstore/internal/base/access"
-	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
@@ -112,7 +110,7 @@ func (db *DB) checkServingState() error {
 	switch {
 	case err != nil:
 		return err
-	case db.clients.IsDraining() || db.move.IsStopping():
+	case db.isStopping():
 		return notReadyf("this node is closing")
 	case v.Self < 0 || v.Standing(int(v.Self)).Leaving:
 		return notReadyf("this node is leaving the cluster")
@@ -365,128 +363,4 @@ func (db *DB) resourceLimits(reader wording.Reader, all bool) (found []Limit) {
 		}
 	}
 	return found
-}
-
-// Every lasting problem that a node knows of belongs in Status.Advice, because nobody may be reading the log. The
-// web console's summary and the Prometheus alert KvstoreNeedsHelp are derived from that field. The log is derived
-// from the same conditions; see conditions.go.
-
-// adviceSeparator separates the problems in Status.Advice.
-const adviceSeparator = ". Also, "
-
-// buildOperatorAdvice returns the text for s.Advice, starting with the non-nil problems. The other fields of s must already
-// be set.
-func (db *DB) buildOperatorAdvice(ctx context.Context, s *Status, problems ...error) string {
-	var all []string
-	for _, c := range db.configurationProblems() {
-		problems = append(problems, c.Advice)
-	}
-	for _, fault := range problems {
-		if fault != nil {
-			all = append(all, formatErrorAsAdvice(ctx, fault))
-		}
-	}
-	return strings.Join(slices.Concat(all, db.opts.ignoredEnvVarWarnings(), db.opts.loaderWarnings.All(), s.warningsShownInFields()), adviceSeparator)
-}
-
-// configurationProblems returns the problems with this node's configuration and environment.
-func (db *DB) configurationProblems() (all []condition.Condition) {
-	if err := db.checkDataCentreHasOwners(db.cluster.View()); err != nil {
-		all = append(all, condition.NewWarning("membership", "this data centre has no owners", "this data centre has owners", err).
-			WithGracePeriod(condition.RestartGrace))
-	}
-	if err := db.restorer.CheckNoStaleRestoreSettings(); err != nil {
-		all = append(all, condition.NewWarning("options", "the settings of a restore are left over",
-			"the settings of a restore no longer apply", err))
-	}
-	if db.archiveWarning != nil {
-		all = append(all, condition.Condition{Advice: db.archiveWarning})
-	}
-	return slices.Concat(all, db.cluster.SetupProblems(), db.move.SetupProblems(), db.limits.SetupProblems())
-}
-
-// settingsMismatchWarnings returns a warning for each setting in which other members differ from this node.
-func (db *DB) settingsMismatchWarnings(ctx context.Context, v *cluster.View) (faults []condition.Condition) {
-	others := db.inspect.MismatchedSettings(ctx, v)
-	for _, s := range sharedOptions {
-		if ids := others[s.name]; ids != nil {
-			advice := wording.Errorf(s.wording+" is not the same at %s as at %s; restart those where it is wrong, one at a time, with the right one",
-				strings.Join(ids, ", "), db.store.Self.ID)
-			name := wording.Of(s.wording)
-			faults = append(faults, condition.NewWarning("options", "the members differ in "+name,
-				"no difference is seen any more in "+name, advice))
-		}
-	}
-	return faults
-}
-
-func formatErrorAsAdvice(ctx context.Context, err error) string {
-	return strings.TrimPrefix(wording.For(ctx).Tell(err), "kvstore: ")
-}
-
-// warningsShownInFields returns the warnings in Status.Advice that restate other fields of s, such as Limits and Links. It
-// does not warn when table indexes outgrow their memory: that is normal on large nodes, and only costs extra reads.
-func (s Status) warningsShownInFields() (all []string) {
-	s.Limits = slices.DeleteFunc(slices.Clone(s.Limits), func(l Limit) bool { return l.Resource == "indexes" })
-	for _, c := range s.problemsShownInFields() {
-		all = append(all, c.Advice.Error())
-	}
-	return all
-}
-
-// problemsShownInFields returns the problems with grants, network links, disks, limits and the archive.
-func (s Status) problemsShownInFields() []condition.Condition {
-	all := s.warnings()
-	for _, l := range s.Limits {
-		all = append(all, condition.NewWarning("limit", "this node nears a limit: "+l.Resource,
-			"this node is clear of a limit again: "+l.Resource, errors.New(s.formatResourceWarning(l))))
-	}
-	if s.Archive.Fault != "" {
-		advice := errors.New("the archive is in trouble: " + s.Archive.Fault)
-		all = append(all, condition.NewWarning("archive", "the archive needs attention",
-			"the problem with the archive is resolved", advice).WithGracePeriod(condition.BriefGrace))
-	}
-	if s.Archive.Stall != "" {
-		advice := errors.New("the archive is falling behind: " + s.Archive.Stall)
-		all = append(all, condition.NewWarning("archive-behind", "the archive is behind", "the archive's lag has ended", advice))
-	}
-	return all
-}
-
-// adviceWithoutFieldWarnings returns s.Advice without the warnings that restate other fields of s. It is for
-// callers that display those fields themselves.
-func (s Status) adviceWithoutFieldWarnings() string {
-	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.warningsShownInFields(), adviceSeparator)), adviceSeparator)
-}
-
-func (s Status) formatResourceWarning(l Limit) string {
-	return fmt.Sprintf("%s is near a limit: %v", s.NodeID, l)
-}
-
-// warnings describes the problems with grants, network links and disks.
-func (s Status) warnings() (all []condition.Condition) {
-	if s.GrantsFault != "" {
-		advice := fmt.Errorf("%s keeps its earlier grants, and has revoked nothing: %s", s.NodeID, s.GrantsFault)
-		all = append(all, condition.NewWarning("grants", "the new grants cannot be used", "the grants are valid again", advice))
-	}
-	if len(s.OtherGrants) > 0 {
-		advice := fmt.Errorf("the grants of %s differ from those of %s; give all members the same",
-			strings.Join(s.OtherGrants, ", "), s.NodeID)
-		all = append(all, condition.NewWarning("grants", "the members have different grants",
-			"the members have the same grants again", advice).WithGracePeriod(condition.RestartGrace))
-	}
-	if trouble := s.formatBrokenLinks(); trouble != "" {
-		advice := errors.New(trouble + "; if that lasts, check the routes and firewalls between them")
-		all = append(all, condition.NewWarning("links", "links between members are down",
-			"the links between members are up again", advice).WithGracePeriod(condition.RestartGrace))
-	}
-	for _, m := range s.Members {
-		if m.RefusesWrites {
-			advice := fmt.Errorf("%s takes no writes; make space on its volume, which may also lack inodes or quota, "+
-				"or check its disk and restart it", m.ID)
-			all = append(all,
-				condition.NewWarning("no-writes", "rejects writes", "no longer reports rejecting writes", advice).ForMember(m.ID))
-		}
-	}
-	return all
 }

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/wording"
 )
 
 func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {
@@ -20,17 +21,24 @@ func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {
 	db, err := Open("", &o)
 	require.NoError(t, err)
 	defer db.Close()
-	require.Empty(t, db.buildOperatorAdvice(t.Context(), &Status{Limits: []Limit{{Resource: "indexes"}}}, nil))
+	withProblems := func(s Status, notReady error) Status {
+		s.setProblems(db.findProblems(&statusReport{status: s, trouble: notReady}), wording.Go)
+		return s
+	}
+	require.Empty(t, withProblems(Status{Limits: []Limit{{Resource: "indexes"}}}, nil).Advice)
 
 	doubts.Add("a setting is ignored")
 	s := Status{NodeID: "a", Epoch: 1, GrantsFault: "line 3", OtherGrants: []string{"b"}, Limits: []Limit{{Resource: "handover"}},
 		Archive: ArchiveStatus{Fault: "no bucket"}, Members: []MemberStatus{{ID: "a", RefusesWrites: true}, {ID: "b"}}, Links: []Link{{From: "a", To: "b"}}}
-	s.Advice = db.buildOperatorAdvice(t.Context(), &s, errors.New("c is silent"))
+	s = withProblems(s, errors.New("c is silent"))
+	ofOlderVersion := s
+	ofOlderVersion.Problems = nil
 	for _, fault := range []string{"c is silent", "a setting is ignored", "line 3", "grants of b", "handover", "no bucket", "a takes no writes", "a does not reach b"} {
 		require.Contains(t, s.Advice, fault)
 		require.Equal(t, 1, strings.Count(s.String(), fault), fault)
+		require.Equal(t, 1, strings.Count(ofOlderVersion.String(), fault), fault)
 	}
-	require.Equal(t, "c is silent. Also, a setting is ignored", s.adviceWithoutFieldWarnings())
+	require.Regexp(t, "^c is silent. Also, a setting is ignored", s.Advice)
 }
 
 func TestAnArchiveInsideTheNodesDirectoryIsAdvisedAgainst(t *testing.T) {

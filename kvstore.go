@@ -68,8 +68,10 @@ type DB struct {
 	wasHealthy atomic.Bool
 	latencies  latencyRecorderPointer
 
-	hotKeys *activity.HotKeys
-	slowLog activity.SlowLog
+	hotKeys  *activity.HotKeys
+	slowLog  activity.SlowLog
+	failures activity.FailureWindow
+	scans    activity.PausedScans
 	// hasRunRedisBatch is set once a Redis server has executed commands as a batch. Until then, calls can skip searching
 	// their context for a redisBatchContext.
 	hasRunRedisBatch atomic.Bool
@@ -156,7 +158,7 @@ func startNode(dir string, o *Options) (*DB, error) {
 	if db.archiver != nil {
 		db.archiver.Start()
 	}
-	db.life.Go(db.logConditions)
+	db.startReportingProblems()
 	if given.Owners > 0 && !given.Persistent && given.Listen != "" && given.Archive == nil {
 		db.opts.Logger.Warn(wording.Of("kvstore: without {Options.Persistent|--persistent} the data lasts only while instances run; make backups, best with {Options.Archive|--archive}"))
 	}
@@ -168,6 +170,7 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	o := &db.opts
 	life := db.life
 	db.hotKeys = activity.NewHotKeys()
+	db.failures.CountKeys = db.countCoordinatedKeys
 	replies := new(transport.Flusher)
 	if db.store, err = store.Open(life, o.storeConfig(dir, replies.Flush)); err != nil {
 		return err

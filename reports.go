@@ -11,7 +11,8 @@ import (
 )
 
 // HotKeys returns the cluster's 100 busiest keys and key groups (see [Group]) over about the last minute. It covers
-// calls through every protocol. A member that cannot report is named in the result, and is not an error.
+// calls through every protocol, and lists scans of the whole store under their prefix.
+// A member that cannot report is named in the result, and is not an error.
 func (db *DB) HotKeys(ctx context.Context) (list report.List[report.HotKey], err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
 		list, err = db.inspect.HotKeys(ctx, prefixesReadableByCaller(ctx))

@@ -66,12 +66,19 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 			return
 		}
 		scan := db.coord.NewScan(coord.Level(level), query)
-		for first := true; ; first = false {
+		timer := db.newScanTimer(query.Prefix)
+		if timer.readsAllKeys() {
+			timer.resume(scan)
+		}
+		for {
 			watch := db.startStopwatch(callScan, level)
 			items, more, err := fetchScanPage(ctx, db, scan, itemSlices.Get, db.convertScannedRecordInto)
-			watch.recordScanPage(query.Prefix, first, err)
+			timer.recordPage(ctx, &watch, err)
 			for i := range items {
 				if !yield(items[i], nil) {
+					if timer.readsAllKeys() {
+						timer.pause(scan, more)
+					}
 					return
 				}
 			}
@@ -165,13 +172,23 @@ func (db *DB) Pages(ctx context.Context, startToken uint64, opts ...ScanOption) 
 		}
 		scan := db.coord.NewScan(coord.Level(cmp.Or(call.Level, db.opts.Read)), query)
 		scan.Resume(startToken)
-		for first := true; ; first = false {
+		timer := db.newScanTimer(query.Prefix)
+		if timer.readsAllKeys() {
+			timer.resume(scan)
+		}
+		for {
 			before, _ := scan.Position()
 			watch := db.startStopwatch(callScan, call.Level)
 			items, more, err := fetchScanPage(ctx, db, scan, newItems, db.convertScannedRecordInto)
-			watch.recordScanPage(query.Prefix, first, err)
+			timer.recordPage(ctx, &watch, err)
 			after, next := scan.Position()
-			if !yield(Page{Items: items, Next: next, Full: after != before, Last: !more}, err) || !more {
+			if !yield(Page{Items: items, Next: next, Full: after != before, Last: !more}, err) {
+				if timer.readsAllKeys() {
+					timer.pause(scan, more)
+				}
+				return
+			}
+			if !more {
 				return
 			}
 		}

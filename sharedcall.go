@@ -103,6 +103,7 @@ func (c *redisBatchContext) RecordCommand(key string, isWrite bool, queued time.
 	took := c.took + queued
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
+		s.db.countFailedCall(c, took, err)
 		c.selectKeysForSlowCallLog()
 		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(key)}, append([]string{key}, c.keys...), err)
 	}

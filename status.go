@@ -51,9 +51,10 @@ type Status struct {
 	NoQuorum int
 	// Change is the progress of the current membership changes, or nil if there are none.
 	Change *Progress
-	// Advice is a human-readable description of the current problems that the node knows of, and how to fix them. It
-	// covers readiness, unresponsive members, lost data that cannot recover automatically, misconfiguration, and
-	// the problems in the fields below. It is empty if there is nothing to do.
+	// Problems lists the cluster's problems, worst first, including those that each responding member knows about
+	// itself. Versions up to 0.7.0 neither report the list nor add their own problems to it.
+	Problems []Problem `json:",omitempty"`
+	// Advice joins the advice of the Problems that need an operator. It is empty if there is nothing to do.
 	Advice string
 	// EstimatedKeys is the approximate number of keys in the cluster; see DB.EstimatedKeys. Versions up to 0.2.0 do
 	// not report it.
@@ -153,9 +154,6 @@ type HintStatus struct {
 // stateUnknown is the State of a member that gossip has not reported on yet.
 const stateUnknown = "unknown"
 
-// minReportedBacklogAge is how far background work must be behind for Status.String to mention it.
-const minReportedBacklogAge = 30 * time.Minute
-
 // Status returns the state of the cluster as this node sees it. It queries all members, and marks as Silent those
 // that do not respond within half a second. On a network that is known to be that slow, it waits up to two seconds
 // longer.
@@ -170,11 +168,13 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		return Status{}, ErrClosed
 	}
 	r := db.collectStatus(ctx, requestedStatus)
-	problems := []error{r.trouble}
-	for _, c := range r.otherSettings {
-		problems = append(problems, c.Advice)
+	problems := db.findProblems(r)
+	for i, c := range problems {
+		if c.Urgency == condition.Routine && !db.inspect.IsPastGrace(c) {
+			problems[i].Level = slog.LevelInfo
+		}
 	}
-	r.status.Advice = db.buildOperatorAdvice(ctx, &r.status, problems...)
+	r.status.setProblems(problems, wording.For(ctx))
 	return r.status, nil
 }
 
@@ -191,44 +191,51 @@ const (
 	localStatus
 )
 
-// A statusReport holds the facts collected about the cluster's health. Both Status.Advice and the logged warnings
-// are derived from it.
+// A statusReport holds the facts collected about the cluster's health. The problems are derived from it.
 type statusReport struct {
-	status Status        // its Advice field is not filled in
+	status Status        // Problems and Advice are not filled in
 	view   *cluster.View // nil before the node has joined
 	// trouble describes a problem with this node's readiness or with the membership, and how to fix it. It is nil
 	// if there is no such problem.
 	trouble       error
 	otherSettings []condition.Condition
-	// lostPartitions is the number of partitions in which this node has lost data.
-	lostPartitions int
+	members       []inspect.MemberStatus
 }
 
-func (db *DB) collectStatus(ctx context.Context, mode statusQueryMode) *statusReport {
+// collectOwnStatus returns the part of the status that describes only this node.
+func (db *DB) collectOwnStatus(reader wording.Reader) *statusReport {
 	r := new(statusReport)
 	s := &r.status
 	*s = Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.CanServeDefaultConsistency(), KeepsSiblings: db.KeepsSiblings()}
-	s.Limits = db.resourceLimits(wording.For(ctx), false)
+	s.Limits = db.resourceLimits(reader, false)
 	s.GrantsFault = db.access.RefusedChange()
 	if !s.Ready {
 		r.trouble = db.cluster.NotReadyError()
 	}
-	v := db.cluster.View()
-	if v == nil {
+	r.view = db.cluster.View()
+	if r.view == nil {
 		return r
 	}
-	r.view = v
-	r.lostPartitions = v.Held.Intersect(db.store.Damage.IncompletePartitions()).Len()
-	held, wanted := move.CountReplicas(v.Ring)
-	s.Epoch = v.Number
-	s.N = v.Ring.N()
-	s.MissingReplicas = wanted - held
-	s.Format = v.Format()
 	s.HorizonAge = db.store.Horizons.OldestHorizonAge()
 	s.HintAge = db.hints.BacklogAge()
 	s.CatchUpAge = db.repair.TimeSinceFallingBehind()
 	s.MoveAge = db.move.TimeSinceStreamingBegan()
 	s.CompactionAge = db.store.Engine().Metrics().DebtAge
+	return r
+}
+
+func (db *DB) collectStatus(ctx context.Context, mode statusQueryMode) *statusReport {
+	r := db.collectOwnStatus(wording.For(ctx))
+	s := &r.status
+	v := r.view
+	if v == nil {
+		return r
+	}
+	held, wanted := move.CountReplicas(v.Ring)
+	s.Epoch = v.Number
+	s.N = v.Ring.N()
+	s.MissingReplicas = wanted - held
+	s.Format = v.Format()
 	states := db.cluster.GossipStates()
 	kept := db.hints.Backlogs()
 	now := run.Now()
@@ -238,6 +245,7 @@ func (db *DB) collectStatus(ctx context.Context, mode statusQueryMode) *statusRe
 	} else {
 		members = db.pollClusterStatus(ctx, r, mode)
 	}
+	r.members = members
 	s.Members = make([]MemberStatus, 0, len(members))
 	seen := make([]move.MemberHealth, len(members))
 	for i, n := range v.Members {
@@ -336,22 +344,7 @@ func (db *DB) EstimatedKeys() int64 {
 
 // String formats the status as a table.
 func (s Status) String() string {
-	advice := ""
-	if untold := s.adviceWithoutFieldWarnings(); untold != "" {
-		advice = "advice: " + untold + "\n"
-	}
-	for _, l := range s.Limits {
-		advice += s.formatResourceWarning(l) + "\n"
-	}
-	for _, warning := range s.warnings() {
-		advice += "warning: " + warning.Advice.Error() + "\n"
-	}
-	for _, m := range s.Members {
-		// A slow disk is not part of s.Advice, because a cluster may run on slow disks by choice.
-		if m.Degraded && !m.Silent {
-			advice += "warning: " + slowDiskCondition(m.ID).Advice.Error() + "\n"
-		}
-	}
+	advice := s.formatProblems()
 	if s.Epoch == 0 && len(s.Members) == 0 {
 		return fmt.Sprintf("%s has not joined cluster %s\n%s", s.NodeID, s.Cluster, advice)
 	}
@@ -389,9 +382,9 @@ func (s Status) String() string {
 		fmt.Fprintf(&b, "an estimated %d keys\n", s.EstimatedKeys)
 	}
 	b.WriteString(s.formatDataBytes())
-	for _, c := range s.overdueWorkWarnings() {
-		fmt.Fprintln(&b, c.Advice)
-	}
+	// The problems already include the archive's warnings.
+	s.Archive.Fault = ""
+	s.Archive.Stall = ""
 	b.WriteString(s.Archive.String())
 	if s.Change != nil {
 		fmt.Fprintf(&b, "changing: %v\n", s.Change)
@@ -434,30 +427,6 @@ func (s Status) String() string {
 		fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10d %8d %8d %s\n", m.ID, m.Addr, state, age, m.Partitions, m.Lacking, m.Kept.Hints, safe)
 	}
 	return b.String()
-}
-
-// overdueWorkWarnings returns a warning for each kind of background work that is more than minReportedBacklogAge
-// behind.
-func (s Status) overdueWorkWarnings() (all []condition.Condition) {
-	for _, b := range []struct {
-		work   string
-		age    time.Duration
-		level  slog.Level
-		format string // takes the node's ID and the age
-	}{
-		{"tombstone GC", s.HorizonAge, slog.LevelWarn,
-			"the horizon is %[2]v old: keys that were deleted or have expired since then still take space"},
-		{"hinted handoff", s.HintAge, slog.LevelWarn, "%s has kept hints for %v"},
-		{"repair", s.CatchUpAge, slog.LevelWarn, "%s has been catching up for %v"},
-		{"rebalancing", s.MoveAge, slog.LevelInfo, "%s has been copying partitions for %v"},
-		{"compaction", s.CompactionAge, slog.LevelWarn, "compactions of %s have waited for %v"},
-	} {
-		if b.age > minReportedBacklogAge {
-			advice := fmt.Errorf(b.format, s.NodeID, b.age.Round(time.Minute))
-			all = append(all, condition.NewWarning("backlog", b.work+" is behind", b.work+" has caught up", advice).WithLevel(b.level))
-		}
-	}
-	return all
 }
 
 // formatDataBytes returns a line with the size of each member's data.
@@ -661,16 +630,23 @@ func (db *DB) Loads(ctx context.Context, over time.Duration) (loads []Load, err 
 	return loads, err
 }
 
+// countCoordinatedKeys returns how many keys this node has read or written for its own callers.
+func (db *DB) countCoordinatedKeys() uint64 {
+	c := &db.coord.Counts
+	return db.coord.ReadCount() + c.Puts.Load() + c.Deletes.Load() + c.Updates.Load()
+}
+
 func (db *DB) newLoadGauges() inspect.MetricSources {
 	c := &db.coord.Counts
 	o := &db.coord.Owner().Counts
 	return inspect.MetricSources{
 		Calls: func() uint64 {
-			return db.coord.ReadCount() + c.Puts.Load() + c.Deletes.Load() + c.Updates.Load() + c.ServedForwards.Load() + o.Writes.Load()
+			return db.countCoordinatedKeys() + c.ServedForwards.Load() + o.Writes.Load()
 		},
 		FreeBytes: func() (int64, error) { return db.opts.FS.Free(db.store.Dir()) },
 		HotKeys:   db.hotKeys,
 		SlowLog:   &db.slowLog,
+		Failures:  &db.failures,
 		NoCPU:     db.opts.Seed != 0,
 	}
 }

@@ -3,13 +3,13 @@ package kvstore
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"strings"
 	"time"
 
 	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/room"
@@ -74,6 +74,7 @@ func (s *stopwatch) recordSingleKeyCall(ctx context.Context, key string, err err
 	took := run.Since(s.began)
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
+		s.db.countFailedCall(ctx, took, err)
 		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(key)}, []string{key}, err)
 	}
 }
@@ -100,23 +101,102 @@ func (s *stopwatch) recordBatchCall(ctx context.Context, keys []string, failed [
 	}
 	shown := max(slices.IndexFunc(failed, func(err error) bool { return failureKind(err) != nil }), 0)
 	if isSlowOrFailed(took, failed[shown]) {
+		s.db.countFailedCall(ctx, took, failed...)
 		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(keys[shown]), Keys: len(keys)}, keys, failed[shown])
 	}
 }
 
-// recordScanPage records one page of a scan for prefix.
-func (s *stopwatch) recordScanPage(prefix string, isFirstPage bool, err error) {
-	var name report.Name
-	if g, ok := group.ParsePrefix(prefix); ok {
-		name = report.Name{Kind: report.Group, Group: report.Text(g)}
-		if isFirstPage {
-			s.db.hotKeys.RecordScan(name.Group)
-		}
+// A scanTimer records the pages of a scan, so that the reports show the scan as one call.
+type scanTimer struct {
+	db     *DB
+	prefix string
+	name   report.Name
+	from   uint64 // the token at which this request started
+	total  activity.ScanTotal
+	isNew  bool // the scan has yet to be counted in the hot-key statistics
+}
+
+func (db *DB) newScanTimer(prefix string) scanTimer {
+	return scanTimer{db: db, prefix: prefix, name: activity.DisplayNameOfScan(prefix), isNew: true}
+}
+
+// resume continues the timing of an earlier request that has reached the scan's position, if there was one.
+func (t *scanTimer) resume(scan *coord.Scan) {
+	_, t.from = scan.Position()
+	if t.from == 0 {
+		return
+	}
+	if total, ok := t.db.scans.Resume(t.prefix, t.from); ok {
+		t.total = total
+		t.isNew = false
+	}
+}
+
+// pause lets a later request continue the timing. more is false if the caller stopped within the last page.
+func (t *scanTimer) pause(scan *coord.Scan, more bool) {
+	_, to := scan.Position()
+	if !more {
+		to = math.MaxUint64
+	}
+	t.db.scans.Pause(t.prefix, t.from, to, t.total)
+}
+
+// readsAllKeys reports whether the scan covers the whole store. Separate calls are joined only for such scans, because
+// listing a part of a group is cheap and frequent.
+func (t *scanTimer) readsAllKeys() bool { return t.name.Kind == report.Prefix }
+
+// recordPage records the page that s has timed. A slow scan updates its entry in the slow-call log after each page,
+// because the caller may abandon it at any time.
+func (t *scanTimer) recordPage(ctx context.Context, s *stopwatch, err error) {
+	if t.isNew {
+		t.isNew = false
+		t.db.hotKeys.RecordScan(t.name)
 	}
 	took := s.elapsed()
-	s.db.recordLatency(s.call, s.level, took)
-	if isSlowOrFailed(took, err) {
-		s.logSlowOrFailedCall(took, report.SlowCall{Name: name}, []string{coord.ScanWaitKey}, err)
+	t.db.recordLatency(s.call, s.level, took)
+	t.total.Took += took
+	if !isSlowOrFailed(t.total.Took, err) {
+		return
+	}
+	t.db.countFailedCall(ctx, took, err)
+	hasFailed := failureKind(err) != nil
+	if hasFailed || !t.readsAllKeys() {
+		if causes := s.findDelayCauses(took, []string{coord.ScanWaitKey}, err); causes != nil {
+			t.total.Causes = causes
+		}
+	}
+	causes := t.total.Causes
+	switch {
+	case hasFailed:
+	case t.readsAllKeys():
+		causes = []string{activity.AllKeys.String()}
+	case causes == nil:
+		causes = []string{activity.WholeGroup.String()}
+	}
+	entry := s.describeCall(t.total.Took, report.SlowCall{Name: t.name}, causes, err)
+	t.total.Logged = t.db.slowLog.Replace(t.total.Logged, entry)
+	if hasFailed {
+		t.total = activity.ScanTotal{} // A later page must not overwrite the failure.
+	}
+}
+
+// countFailedCall counts a call towards the problem "calls are failing" if the store is to blame for one of its
+// results. It ignores a node that is starting or stopping, which turns calls away in every deploy.
+func (db *DB) countFailedCall(ctx context.Context, took time.Duration, results ...error) {
+	failed := 0
+	for _, err := range results {
+		if failureKind(err) != nil {
+			failed++
+		}
+	}
+	if failed == 0 || !db.cluster.Ready() || db.isStopping() {
+		return
+	}
+	deadline, hasDeadline := ctx.Deadline()
+	expiredBeforeCall := hasDeadline && run.Since(deadline) >= took && took < activity.MinWait
+	willBeRetried := room.Of(ctx).Short() // A server repeats a read that exceeded its memory budget.
+	if !expiredBeforeCall && !willBeRetried {
+		db.failures.Add(failed)
 	}
 }
 
@@ -170,6 +250,11 @@ func failureKind(err error) error {
 // logSlowOrFailedCall completes the entry for a slow or failed call, and adds it to the slow-call log. To find out why the call
 // was slow, it looks up the delays recorded for waitKeys.
 func (s *stopwatch) logSlowOrFailedCall(took time.Duration, entry report.SlowCall, waitKeys []string, err error) {
+	s.db.slowLog.Add(s.describeCall(took, entry, s.findDelayCauses(took, waitKeys, err), err))
+}
+
+// describeCall fills in the fields of entry other than its keys.
+func (s *stopwatch) describeCall(took time.Duration, entry report.SlowCall, causes []string, err error) report.SlowCall {
 	const maxCauses = 4
 	entry.Time = run.Now()
 	entry.Node = s.db.store.Self.ID
@@ -180,6 +265,14 @@ func (s *stopwatch) logSlowOrFailedCall(took time.Duration, entry report.SlowCal
 	} else if errors.Is(err, context.Canceled) {
 		entry.Error = "cancelled by the caller"
 	}
+	entry.WaitedFor = strings.Join(causes[:min(len(causes), maxCauses)], "; ")
+	if len(causes) == 0 {
+		entry.WaitedFor = "this node"
+	}
+	return entry
+}
+
+func (s *stopwatch) findDelayCauses(took time.Duration, waitKeys []string, err error) []string {
 	var causes []string
 	for i := 0; i < len(waitKeys) && causes == nil && took >= activity.MinWait; i++ {
 		delays := []activity.Delay{{Cause: activity.Function, Took: s.inFunction}, {Cause: activity.OtherCalls, Took: s.queued}}
@@ -189,12 +282,7 @@ func (s *stopwatch) logSlowOrFailedCall(took time.Duration, entry report.SlowCal
 		}
 		causes = activity.MainDelayCauses(took, delays)
 	}
-	causes = s.appendFailedOwners(causes, err)
-	entry.WaitedFor = strings.Join(causes[:min(len(causes), maxCauses)], "; ")
-	if len(causes) == 0 {
-		entry.WaitedFor = "this node"
-	}
-	s.db.slowLog.Add(entry)
+	return s.appendFailedOwners(causes, err)
 }
 
 // appendFailedOwners extends the list of a failed call's causes with the replica failures in err. It adds no

@@ -196,6 +196,10 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	caller, p := h.authorize(r, route.class)
+	if p != nil && isSignInPrompt(r, p) {
+		p.Send(w)
+		return
+	}
 	if p != nil {
 		h.guard.Reject(w, r, p)
 		return

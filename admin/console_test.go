@@ -127,7 +127,7 @@ func TestVerdicts(t *testing.T) {
 		c.Stop(2)
 		require.Contains(c.T, c.awaitVerdict("n2 does not answer; the cluster is available, but one more failure").Remedy, "kvctl remove")
 		c.Stop(1)
-		require.Equal(c.T, severityError, c.awaitVerdict("Some keys have no quorum, because n1 and n2 do not answer").Severity)
+		require.Equal(c.T, severityError, c.awaitVerdict("No key has a quorum, because n1 and n2 do not answer").Severity)
 		c.Restart(1)
 		c.Restart(2)
 		c.awaitVerdict("All is well")
@@ -154,13 +154,17 @@ func TestAFarDataCentreIsNotSlow(t *testing.T) {
 	s := &kvstore.Status{Members: []kvstore.MemberStatus{{ID: "a", Self: true}, {ID: "b"}, {ID: "c"}, {ID: "x", DataCenter: "far"}, {ID: "y", DataCenter: "far"}}}
 	const ms = time.Millisecond
 	loads := []kvstore.Load{{ID: "a"}, {ID: "b", RoundTrip: ms}, {ID: "c", RoundTrip: 150 * ms}, {ID: "x", RoundTrip: 150 * ms}, {ID: "y", RoundTrip: 170 * ms}}
-	require.Equal(t, memberIDs{"c"}, selectMembers(buildMemberViews(s, loads), func(m *memberView) bool { return m.SlowAnswers }))
+	for _, m := range buildMemberViews(s, loads) {
+		require.Equal(t, m.ID == "c", m.SlowAnswers, m.ID)
+	}
 }
 
 func TestFindingsComeWorstFirst(t *testing.T) {
 	now := time.Date(2030, 5, 1, 0, 0, 0, 0, time.UTC)
-	s := &kvstore.Status{NodeID: "a", Ready: true, Change: &kvstore.Progress{},
-		Limits: []kvstore.Limit{{Resource: "indexes", Used: 1, Most: 1}, {Resource: "memory", Used: 9, Most: 10}}}
+	s := &kvstore.Status{NodeID: "a", Ready: true, Problems: []kvstore.Problem{
+		{Member: "a", Level: slog.LevelWarn, Summary: "a nears a limit: memory"},
+		{Member: "a", Level: slog.LevelWarn, Summary: "a nears a limit: indexes", Tolerable: true},
+		{Level: slog.LevelInfo, Summary: "the cluster is rebalancing"}}}
 	var metrics []Metric
 	for use, days := range map[string]int{"node": -1, "authority": 15} {
 		metrics = append(metrics, CertificateExpiry(use, &x509.Certificate{NotAfter: now.AddDate(1, 0, 0)}, &x509.Certificate{NotAfter: now.AddDate(0, 0, days)})...)
@@ -169,8 +173,8 @@ func TestFindingsComeWorstFirst(t *testing.T) {
 	for _, f := range diagnoseCluster(s, nil, metrics, now) {
 		said = append(said, f.Summary)
 	}
-	require.Equal(t, []string{"The node certificate expired on 30 April 2030 at 00:00 UTC.", "a is at 90 % of its limit of memory.",
-		"The cluster is rebalancing: data is moving to its new owners."}, said)
+	require.Equal(t, []string{"The node certificate expired on 30 April 2030 at 00:00 UTC.", "a nears a limit: memory.",
+		"The cluster is rebalancing.", "a nears a limit: indexes."}, said)
 }
 
 func TestAMetricThatIsNoNumberSpoilsNothing(t *testing.T) {
@@ -346,4 +350,17 @@ func TestStandby(t *testing.T) {
 		c.Restart(3)
 		c.Ready()
 	})
+}
+
+func TestSignInPageIsNoRefusalToAudit(t *testing.T) {
+	db := open(t, nil)
+	h := Handler(db, &Options{Token: "secret"})
+	refusals := func() uint64 { return db.Metrics().Denied }
+	require.Equal(t, 401, get(h, "/console/").Code)
+	require.Equal(t, 401, get(h, "/console/api/state").Code)
+	require.Zero(t, refusals())
+	r := httptest.NewRequest("GET", "/console/api/state", nil)
+	r.Header.Set("Authorization", "Bearer wrong")
+	h.ServeHTTP(httptest.NewRecorder(), r)
+	require.EqualValues(t, 1, refusals())
 }

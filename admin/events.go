@@ -69,6 +69,7 @@ var remedies = []struct {
 	remedy string
 }{
 	{[]string{"volume is", "full volume"}, "Enlarge the volume or delete keys. Writes resume when there is free space."},
+	{[]string{"after a crash"}, "If nobody killed the process, look in the system's log for a lack of memory or a power failure."},
 	{[]string{"no more writes"}, "Check the disk, then restart the node. The other owners have its keys meanwhile."},
 	{[]string{"may be lost", "had synced are lost"}, "Compare important keys with a backup, and rewrite any that are missing."},
 	{[]string{"is not back yet", "healing of lost data"}, "Start all other owners. The data is then rebuilt automatically."},

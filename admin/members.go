@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"log/slog"
 	"slices"
 	"time"
 
@@ -18,6 +19,8 @@ type memberView struct {
 	SlowDisk    bool          `json:"slowDisk"`
 	SlowAnswers bool          `json:"slowAnswers"`
 	ShortOfDisk bool          `json:"shortOfDisk"`
+
+	needsAttention bool
 }
 
 const (
@@ -25,8 +28,6 @@ const (
 	// median.
 	minSlowLatency = 100 * time.Millisecond
 	slowFactor     = 4
-	// A volume is low on disk space if it has less than lowDiskBytes free, or less than a tenth of the data's size.
-	lowDiskBytes = 256 << 20
 )
 
 func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
@@ -37,7 +38,6 @@ func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
 		}
 	}
 	all := make([]memberView, len(s.Members))
-	var delays []time.Duration
 	// Compare round-trip times only within a data centre, so that a member is not flagged as slow for being far
 	// away.
 	trips := map[string][]time.Duration{}
@@ -48,18 +48,19 @@ func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
 			continue
 		}
 		m.Load = measured[m.ID]
-		delays = append(delays, m.Load.QueueDelay)
 		if !m.Self {
 			trips[m.DataCenter] = append(trips[m.DataCenter], m.Load.RoundTrip)
 		}
 	}
 	for i := range all {
 		m := &all[i]
-		m.SlowDisk = m.Degraded && !m.Silent
-		if l := m.Load; l != nil {
-			m.SlowDisk = m.SlowDisk || isSlowOutlier(l.QueueDelay, delays)
-			m.SlowAnswers = isSlowOutlier(l.RoundTrip, trips[m.DataCenter])
-			m.ShortOfDisk = l.FreeBytes >= 0 && l.FreeBytes < max(lowDiskBytes, l.UsedBytes/10)
+		m.SlowAnswers = m.Load != nil && isSlowOutlier(m.Load.RoundTrip, trips[m.DataCenter])
+		for _, p := range s.Problems {
+			if p.Member == m.ID {
+				m.SlowDisk = m.SlowDisk || p.Condition == "slow-disk"
+				m.ShortOfDisk = m.ShortOfDisk || p.Resource == "disk"
+				m.needsAttention = m.needsAttention || (p.Level >= slog.LevelWarn && !p.Tolerable)
+			}
 		}
 		m.Label, m.Severity = m.stateLabel()
 	}
@@ -89,6 +90,8 @@ func (m *memberView) stateLabel() (string, severity) {
 		return "slow", severityWarning
 	case m.ShortOfDisk:
 		return "low on disk", severityWarning
+	case m.needsAttention && m.Lacking == 0:
+		return "has a problem", severityWarning
 	case m.Leaving:
 		return "leaving", severityTransient
 	case m.Stopping:

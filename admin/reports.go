@@ -5,6 +5,7 @@ import (
 	"net/url"
 
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/report"
 )
 
@@ -13,6 +14,9 @@ import (
 
 // maxListedSizes limits the length of the console's lists of the largest prefixes, keys and groups.
 const maxListedSizes = 100
+
+// maxListedHotKeys is the number of hot keys that console/activity.js shows.
+const maxListedHotKeys = 20
 
 type rowLink struct {
 	Query string `json:"query,omitempty"`
@@ -43,7 +47,7 @@ func (h *handler) serveHotKeys(w http.ResponseWriter, r *http.Request) {
 	}
 	list, err := h.db.HotKeys(access.ContextWithReportRequester(r.Context(), requestCaller(r)))
 	linked := report.List[row]{Rows: []row{}, Scope: list.Scope}
-	for _, hot := range list.Rows {
+	for _, hot := range activity.PromoteScans(list.Rows, maxListedHotKeys) {
 		linked.Rows = append(linked.Rows, row{hot, linkTo(hot.Name)})
 	}
 	writeJSON(w, linked, err)

@@ -34,13 +34,19 @@ func (t *task) runBundledRead(token uint64, attempt func(*route) error) error {
 
 // fetchScanPage requests one page of a scan. The first page of a key group's scan is short, so it is routed like
 // other short multi-key reads; see runBundledRead.
-func (c *Client) fetchScanPage(ctx context.Context, q *wire.Request, p *wire.Reply) error {
-	if !q.IsStartOfKeyGroupScan() || !canAnyOwnerCoordinate(&q.RequestEntry) {
-		return c.do(ctx, coord.OpScan, q, p)
-	}
+//
+// Other pages are routed by routingToken, which the first of them chooses, so that one node can time the whole scan.
+func (c *Client) fetchScanPage(ctx context.Context, routingToken *uint64, q *wire.Request, p *wire.Reply) error {
 	t, err := c.beginTask(ctx, coord.OpScan, q.Key, q.Level)
 	if err != nil {
 		return err
+	}
+	if !q.IsStartOfKeyGroupScan() || !canAnyOwnerCoordinate(&q.RequestEntry) {
+		if *routingToken == 0 {
+			*routingToken = t.token
+		}
+		t.token = *routingToken
+		return t.runBundledIfPossible(q, func(r *route) error { return t.sendAndReceive(r, q, p) })
 	}
 	token, _ := group.TokenRange(string(q.Value))
 	return t.runBundledRead(token, func(r *route) error { return t.sendAndReceive(r, q, p) })

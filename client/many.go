@@ -274,9 +274,10 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 			yield(kvstore.Item{}, bad)
 			return
 		}
+		var routingToken uint64
 		for q := (wire.Request{Op: wire.Scan, RequestEntry: start, ScanOptions: scanOptions}); ; {
 			var p wire.Reply
-			err := c.fetchScanPage(ctx, &q, &p)
+			err := c.fetchScanPage(ctx, &routingToken, &q, &p)
 			var it kvstore.Item
 			for i := range p.Results {
 				sent := &p.Results[i].Item

@@ -18,11 +18,13 @@ const (
 	GroupKey = "group key"
 	// Group means that the Name refers to all keys of a kvstore.Group, rather than to one key.
 	Group = "group"
-	// Hidden is a key or group that the caller may not read.
+	// Prefix stands for scans of the whole store. Name.Key is the prefix that they select, which may be empty.
+	Prefix = "prefix"
+	// Hidden is a key, group or prefix that the caller may not read.
 	Hidden = "hidden"
 )
 
-// A Name identifies a key or a group. It is zero for a call that has neither, such as a scan of all keys.
+// A Name identifies a key, a group or the prefix of a scan. Version 0.7.0 leaves it zero for a scan outside a group.
 type Name struct {
 	Kind  string `json:"kind"`
 	Group Text   `json:"group,omitempty"`

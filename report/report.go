@@ -25,7 +25,8 @@ type List[Row any] struct {
 	Scope
 }
 
-// A HotKey is a busy key or group, with its average rates over about the last minute.
+// A HotKey is a busy key, group or scanned prefix, with its average rates over about the last minute. A scan counts as
+// one read.
 type HotKey struct {
 	Name
 	ReadsPerSecond  float64 `json:"reads_per_second"`
@@ -37,7 +38,7 @@ type SlowCall struct {
 	// Time is when the call ended, and Node is the member that coordinated it.
 	Time time.Time `json:"time"`
 	Node string    `json:"node"`
-	// Call is "get", "get_many", "scan" (one page), "put", "delete", "update", "apply" or "mutate".
+	// Call is "get", "get_many", "scan" (all pages so far), "put", "delete", "update", "apply" or "mutate".
 	Call string `json:"call"`
 	// Name is the call's key. For a multi-key call, Name is one of the keys, and the Keys field says how many there
 	// were.
@@ -70,7 +71,7 @@ type Usage struct {
 	Coverage float64 `json:"coverage"`
 	Total    Size    `json:"total"`
 	// Prefixes lists the key prefixes that hold the most data. A key with no "/" or ":" after UsageOptions.Prefix
-	// is counted under UsageOptions.Prefix itself.
+	// is counted under UsageOptions.Prefix itself. If that is empty, such a group is counted under its own name.
 	Prefixes []PrefixSize `json:"prefixes"`
 	// Other is the part of Total that is not listed in Prefixes. It is zero unless there are more than about 5,000
 	// prefixes, or 100,000 with UsageOptions.Exact. Beyond that limit, some keys of a small listed prefix may be

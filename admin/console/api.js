@@ -29,7 +29,7 @@
  * @typedef {{ time: number, place: Place, copies: Copy[] | null }} Journey
  * @typedef {{ items: Item[], next?: string, partial?: boolean, unfinished?: boolean }} Listing
  * @typedef {{ missing?: { node: string, reason: string }[], restricted?: boolean }} Report
- * @typedef {{ kind: "key" | "group key" | "group" | "hidden" | "", group?: Bytes, key?: Bytes, truncated?: boolean,
+ * @typedef {{ kind: "key" | "group key" | "group" | "prefix" | "hidden" | "", group?: Bytes, key?: Bytes, truncated?: boolean,
  *   query?: string }} Name
  * @typedef {Report & { rows: (Name & { reads_per_second: number, writes_per_second: number })[] }} HotKeys
  * @typedef {Name & { time: string, node: string, call: string, keys?: number, seconds: number, waited_for: string,

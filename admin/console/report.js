@@ -106,7 +106,8 @@ export function nameOf({ kind, group = "", key = "", truncated, query }) {
   const parts = [
     kind === "group" && h("span", { class: "badge muted" }, "group"),
     kind === "group key" && h("span", { class: "muted" }, text(group), " › "),
-    text(kind === "group" ? group : key),
+    kind === "prefix" && h("span", { class: "badge muted" }, key ? "prefix" : "all keys"),
+    (kind !== "prefix" || key !== "") && text(kind === "group" ? group : key),
     truncated && "…",
   ];
   const element = query ? h("a", { class: "name", href: `#${query}` }, parts) : h("span", { class: "name" }, parts);

@@ -71,6 +71,11 @@ func formatKeyOrGroup(n report.Name) string {
 		text = fmt.Sprintf("%q of group %q", n.Key, n.Group)
 	case report.Group:
 		text = fmt.Sprintf("group %q", n.Group)
+	case report.Prefix:
+		text = fmt.Sprintf("scan for prefix %q", n.Key)
+		if n.Key == "" {
+			text = "scan of all keys"
+		}
 	case report.Hidden:
 		text = "(hidden)"
 	}
@@ -92,10 +97,13 @@ func topCommand(out *output) *cobra.Command {
 			return err
 		}
 		defer printReportOmissions(out, list.Scope)
-		if len(list.Rows) == 0 {
+		if len(list.Rows) == 0 && list.Restricted {
+			out.notef("the token may read none of the busy keys, if there are any")
+		} else if len(list.Rows) == 0 {
 			out.notef("no calls in the last minute")
 		}
-		return printRows(out, list.Rows, limit(), "reads/s\twrites/s\tkey", func(k report.HotKey) string {
+		rows := activity.PromoteScans(list.Rows, limit())
+		return printRows(out, rows, limit(), "reads/s\twrites/s\tkey", func(k report.HotKey) string {
 			return fmt.Sprintf("%.2f\t%.2f\t%s", k.ReadsPerSecond, k.WritesPerSecond, formatKeyOrGroup(k.Name))
 		})
 	})

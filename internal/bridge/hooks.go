@@ -20,9 +20,6 @@ var (
 	UnwrapDB func(store any) DB
 	// UnwrapOptions returns setters for the unexported fields of a *kvstore.Options.
 	UnwrapOptions func(options any) Options
-	// StatusAdvice takes a *kvstore.Status and returns its advice for operators. It omits warnings that the other
-	// fields of the status already show.
-	StatusAdvice func(status any) string
 	// RecordToItem converts a stored record to a kvstore.Item, evaluating expiry at the given time. The first
 	// result is a kvstore.Item even if err is not nil.
 	RecordToItem func(r *replica.KeyRecord, at time.Time) (item any, err error)

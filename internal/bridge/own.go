@@ -36,10 +36,6 @@ type Options interface {
 // OptionsOf returns setters for the unexported fields of options, which must be a *kvstore.Options.
 func OptionsOf(options any) Options { return UnwrapOptions(options) }
 
-// AdviceBeyondFields returns the advice for operators in a *kvstore.Status, without the parts that repeat the
-// status's other fields. It is for displays that show those fields separately.
-func AdviceBeyondFields(status any) string { return StatusAdvice(status) }
-
 // ItemOf converts a record to a kvstore.Item, evaluating expiry at the given time. The item shares no memory with
 // the record.
 func ItemOf[Item any](r *replica.KeyRecord, at time.Time) (Item, error) {

@@ -6,9 +6,11 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 )
@@ -30,6 +32,8 @@ type MemberStatus struct {
 	Links []PeerConnection
 	// DataBytes is the size of the member's tables and memtables, or -1 if it did not report one.
 	DataBytes int64
+	// Problems holds the problems that another member has reported about itself.
+	Problems []condition.Condition
 
 	reply *replica.ConditionReply // nil if the member did not reply
 	// pendingHints counts the writes (hints) and whole partitions that other nodes still have to send to the
@@ -113,7 +117,7 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 	waiting := map[uint64]int{}
 	own <- cluster.Answer{Body: in.encodeStatusReply(v, []byte(grantsChecksumRequest))}
 	deadline := run.Now().Add(statusTimeout + in.cluster.ExtraTimeoutForSlowNetwork(v))
-	links := in.cluster.AskAll(v, opLinks, []byte{'*'}, nil, deadline)
+	links := in.cluster.AskAll(v, opLinks, []byte(problemRequests[wording.For(ctx)]), nil, deadline)
 	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(grantsChecksumRequest), own, deadline)(ctx) {
 		all[i].busy = a.Epoch > 0 && a.Err == errs.Overloaded
 		all[i].Replacement = v.Nodes[i].IsAnswerFromReplacement(a)
@@ -128,7 +132,9 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 		}
 	}
 	for i, a := range links(ctx) {
-		all[i].Links = decodePeerConnections(v, a)
+		var problems []byte
+		all[i].Links, problems = decodePeerConnections(v, a)
+		all[i].Problems = decodeRelayedProblems(v.Nodes[i].ID, problems)
 		all[i].DataBytes = decodeStoredDataSize(a)
 		if v.Nodes[i].Local() {
 			all[i].Links = localPeerConnections(v)

@@ -8,6 +8,9 @@
 //	the number and size of keys, by key prefix              usage.go, usage_local.go
 //	connectivity between members                            links.go
 //	settings that differ between members                    settings.go
+//	problems with members, quorums and failing calls        problems.go
+//	passing a member's own problems to the others           relay.go
+//	logging when problems begin and end                     problemlog.go
 //	the risks of a membership change                        risks.go
 //
 // Rules:

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/repair"
@@ -29,6 +30,9 @@ type Inspector struct {
 	services     sync.Map // maps a service name to its address
 	lastKeyCount atomic.Pointer[keyCountEstimate]
 	usageReaders run.Semaphore
+
+	problems  atomic.Pointer[ProblemSources] // nil while the node is opening
+	pastGrace atomic.Pointer[[]condition.Condition]
 }
 
 // New returns an Inspector and registers its request handlers with cl.

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"bytes"
 	"encoding/binary"
 	"slices"
 	"time"
@@ -17,7 +18,12 @@ import (
 //
 // The reply also carries the size of the member's data, which saves a separate request. The size is in the header's
 // Dot.Stamp, and is valid if Dot.Actor is 1. Versions up to 0.6.0 neither set nor read these fields.
+//
+// If the request's key is one of problemRequests and the member has problems, the connections are followed by
+// endOfLinks and those problems. A healthy cluster thus sends no extra byte.
 const opLinks replica.Op = 35
+
+var endOfLinks = bytes.Repeat([]byte{0xff}, linkBytes)
 
 const (
 	linkBytes = 5 * 8
@@ -44,7 +50,7 @@ func localPeerConnections(v *cluster.View) (links []PeerConnection) {
 	return links
 }
 
-func (in *Inspector) encodePeerConnections(v *cluster.View, _ []byte) []byte {
+func (in *Inspector) encodePeerConnections(v *cluster.View, key []byte) []byte {
 	head := in.store.ReplyHeader(replica.OK)
 	head.Dot = vclock.Dot{Stamp: uint64(in.localDataBytes()), Actor: 1}
 	reply := head.AppendHead(nil)
@@ -58,6 +64,9 @@ func (in *Inspector) encodePeerConnections(v *cluster.View, _ []byte) []byte {
 				reply = binary.LittleEndian.AppendUint64(reply, n)
 			}
 		}
+	}
+	if problems := in.encodeOwnProblems(string(key)); problems != nil {
+		return slices.Concat(reply, endOfLinks, problems)
 	}
 	return reply
 }
@@ -74,16 +83,19 @@ func decodeStoredDataSize(a cluster.Answer) int64 {
 }
 
 // decodePeerConnections decodes a member's report about its connections. It omits connections to nodes that are not members
-// in v.
-func decodePeerConnections(v *cluster.View, a cluster.Answer) (links []PeerConnection) {
+// in v. It also returns the encoded problems that follow the connections, if any.
+func decodePeerConnections(v *cluster.View, a cluster.Answer) (links []PeerConnection, problems []byte) {
 	_, b, err := replica.CutReply(a.Body)
 	for ; a.Err == nil && err == nil && len(b) >= linkBytes; b = b[linkBytes:] {
+		if rest, ok := bytes.CutPrefix(b, endOfLinks); ok {
+			return links, rest
+		}
 		word := func(i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:]) }
 		if to := slices.IndexFunc(v.Nodes, func(n cluster.Node) bool { return n.UID == word(0) }); to >= 0 {
 			links = append(links, PeerConnection{to, word(1) == 1, time.Duration(word(2)), word(3), word(4)})
 		}
 	}
-	return links
+	return links, nil
 }
 
 // clearSafeToStopForBrokenLinks clears SafeToStop for members that a broken connection has made essential to a quorum. For

@@ -30,6 +30,7 @@ type MetricSources struct {
 	FreeBytes func() (int64, error)
 	HotKeys   *activity.HotKeys
 	SlowLog   *activity.SlowLog
+	Failures  *activity.FailureWindow
 	// NoCPU disables measuring CPU time, for runs that must be deterministic.
 	NoCPU bool
 }

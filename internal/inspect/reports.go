@@ -220,7 +220,7 @@ func (in *Inspector) HotKeys(ctx context.Context, reader activity.AllowedKeyPref
 	rows := slices.SortedFunc(maps.Values(sums), func(a, b report.HotKey) int {
 		return cmp.Or(cmp.Compare(b.ReadsPerSecond+b.WritesPerSecond, a.ReadsPerSecond+a.WritesPerSecond), a.Compare(b.Name))
 	})
-	list.Rows = rows[:min(len(rows), maxHotKeys)]
+	list.Rows = activity.PromoteScans(rows, maxHotKeys)[:min(len(rows), maxHotKeys)]
 	list.Scope = s.scopeOfReport()
 	return list, run.TranslateContextErr(ctx)
 }

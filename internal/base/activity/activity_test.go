@@ -65,3 +65,10 @@ func BenchmarkCount(b *testing.B) {
 		h.RecordAccess("user/123456789", false)
 	}
 }
+
+func TestScannedPrefixIsShownOnlyToItsReaders(t *testing.T) {
+	readable := NewAllowedKeyPrefixes("cart/")
+	for prefix, allowed := range map[string]bool{"cart/": true, "cart/7": true, "car": false, "user/7": false, "": false} {
+		require.Equal(t, allowed, readable.Allows(DisplayNameOfScan(prefix)), prefix)
+	}
+}

@@ -2,6 +2,7 @@ package activity
 
 import (
 	"math/bits"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,6 +34,8 @@ const (
 	// shard's calls. If the shards are evenly loaded, that is 0.2% of the node's calls.
 	shards       = 64
 	shardEntries = 8
+	// Scans of the whole store have shards of their own. They are rare but costly, and other calls would evict them.
+	scanShards = 4
 )
 
 // HotKeys finds the keys and key groups with the most calls. A key group is a set of keys that share a prefix and a
@@ -48,7 +51,7 @@ type HotKeys struct {
 	interval    atomic.Int64
 	endInterval *time.Timer
 	started     time.Time
-	shards      [shards]hotKeyShard
+	shards      [shards + scanShards]hotKeyShard
 }
 
 // A hotKeyShard tracks the busiest of the keys and key groups that hash to it. Its mutex guards all fields.
@@ -71,16 +74,18 @@ type hotKeyEntry struct {
 	text             [report.MaxNameBytes]byte
 }
 
-// A hotKeyKind says whether an entry counts the calls on an ordinary key, on a key in a group, or on a whole group.
+// A hotKeyKind says whether an entry counts the calls on an ordinary key, on a key in a group or on a whole group,
+// or the scans for a prefix.
 type hotKeyKind uint8
 
 const (
 	plainKey hotKeyKind = iota
 	groupKey
 	wholeGroup
+	scannedPrefix
 )
 
-var reportKinds = [...]string{plainKey: report.Key, groupKey: report.GroupKey, wholeGroup: report.Group}
+var reportKinds = [...]string{plainKey: report.Key, groupKey: report.GroupKey, wholeGroup: report.Group, scannedPrefix: report.Prefix}
 
 type callCounts struct{ reads, writes uint32 }
 
@@ -135,9 +140,14 @@ func (h *HotKeys) RecordAccess(key string, isWrite bool) {
 	h.addCallCounts(ring.Token(key), calls, plainKey, "", key)
 }
 
-// RecordScan records a scan of a group as one read.
-func (h *HotKeys) RecordScan(groupName report.Text) {
-	h.addKeyGroupCallCounts(string(groupName), callCounts{reads: 1})
+// RecordScan records a scan of a group or prefix as one read.
+func (h *HotKeys) RecordScan(name report.Name) {
+	if name.Kind == report.Group {
+		h.addKeyGroupCallCounts(string(name.Group), callCounts{reads: 1})
+		return
+	}
+	// Change the hash, so that a prefix and a key with the same name are counted separately.
+	h.addCallCounts(ring.Token(string(name.Key))+1, callCounts{reads: 1}, scannedPrefix, "", string(name.Key))
 }
 
 func (h *HotKeys) addKeyGroupCallCounts(groupName string, calls callCounts) {
@@ -153,6 +163,9 @@ func (h *HotKeys) addCallCounts(hash uint64, calls callCounts, kind hotKeyKind, 
 		interval = h.cacheCurrentInterval()
 	}
 	s := &h.shards[hash%shards]
+	if kind == scannedPrefix {
+		s = &h.shards[shards+hash%scanShards]
+	}
 	s.Lock()
 	if interval > s.interval {
 		s.expireOldCountsLocked(interval)
@@ -247,4 +260,29 @@ func (h *HotKeys) Rates(readablePrefixes AllowedKeyPrefixes) map[uint64]report.H
 		s.Unlock()
 	}
 	return rates
+}
+
+// PromoteScans reorders rows, which are sorted by rate, so that the first limit rows include the most frequent scans of
+// the whole store. Such a scan costs far more than its rate suggests. It reserves a quarter of those rows at most.
+func PromoteScans(rows []report.HotKey, limit int) []report.HotKey {
+	var reserved []int
+	for i, row := range rows {
+		if row.Kind == report.Prefix && len(reserved) < limit/4 {
+			reserved = append(reserved, i)
+		}
+	}
+	var shown, rest []report.HotKey
+	free := limit - len(reserved)
+	for i, row := range rows {
+		switch {
+		case slices.Contains(reserved, i):
+			shown = append(shown, row)
+		case free > 0:
+			free--
+			shown = append(shown, row)
+		default:
+			rest = append(rest, row)
+		}
+	}
+	return append(shown, rest...)
 }

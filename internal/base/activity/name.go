@@ -17,6 +17,14 @@ func DisplayNameOfKey(key string) report.Name {
 	return report.Name{Kind: report.Key, Key: report.Text(key)}
 }
 
+// DisplayNameOfScan is like DisplayNameOfKey for the prefix of a scan.
+func DisplayNameOfScan(prefix string) report.Name {
+	if g, ok := group.ParsePrefix(prefix); ok {
+		return report.Name{Kind: report.Group, Group: report.Text(g)}
+	}
+	return report.Name{Kind: report.Prefix, Key: report.Text(prefix)}
+}
+
 // TruncatedCopy returns a copy of n whose group and key together are cut to report.MaxNameBytes.
 func TruncatedCopy(n report.Name) report.Name {
 	g := n.Group[:min(len(n.Group), report.MaxNameBytes)]
@@ -32,7 +40,7 @@ func TruncatedCopy(n report.Name) report.Name {
 // KeyOrGroupName returns the name of n's key group, or the key itself if n has no group. Key prefixes, such as
 // those in access grants, are matched against this text.
 func KeyOrGroupName(n report.Name) report.Text {
-	if n.Kind == report.Key {
+	if n.Kind == report.Key || n.Kind == report.Prefix {
 		return n.Key
 	}
 	return n.Group

@@ -30,14 +30,28 @@ type callRingBuffer struct {
 	calls [maxLoggedCalls]atomic.Pointer[report.SlowCall]
 }
 
+// A LoggedCall refers to an entry of a SlowLog. The zero value refers to none.
+type LoggedCall struct {
+	slot *atomic.Pointer[report.SlowCall]
+	call *report.SlowCall
+}
+
 // Add records a slow or failed call. It stores a copy of the call's key.
-func (l *SlowLog) Add(call report.SlowCall) {
+func (l *SlowLog) Add(call report.SlowCall) { l.Replace(LoggedCall{}, call) }
+
+// Replace is like Add, but overwrites the earlier entry of a call that has continued, if the log still has that entry.
+func (l *SlowLog) Replace(earlier LoggedCall, call report.SlowCall) LoggedCall {
 	call.Name = TruncatedCopy(call.Name)
+	if earlier.slot != nil && earlier.slot.CompareAndSwap(earlier.call, &call) {
+		return LoggedCall{earlier.slot, &call}
+	}
 	r := &l.failed
 	if call.Seconds > SlowAfter.Seconds() {
 		r = &l.slow
 	}
-	r.calls[r.added.Add(1)%maxLoggedCalls].Store(&call)
+	slot := &r.calls[r.added.Add(1)%maxLoggedCalls]
+	slot.Store(&call)
+	return LoggedCall{slot, &call}
 }
 
 // Recent returns the recent slow and failed calls. It redacts the keys that do not match readablePrefixes.

@@ -28,6 +28,8 @@ var (
 	Function   = WaitCause{stage: "the caller's function"}
 	OtherCalls = WaitCause{stage: "other calls on the key"}
 	AllOwners  = WaitCause{stage: "all owners at once (shared disk or busy CPU)"}
+	AllKeys    = WaitCause{stage: "reading all keys of the store"}
+	WholeGroup = WaitCause{stage: "reading the group"}
 	// Lease means that a replica delayed a write to let another call's Paxos ballot finish.
 	Lease = WaitCause{stage: OtherCalls.stage, isLease: true}
 )

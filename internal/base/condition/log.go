@@ -25,8 +25,10 @@ const (
 
 // A Log turns periodic observations of the current conditions into log lines. It is not safe for concurrent use.
 type Log struct {
-	Logger  *slog.Logger
-	entries []*conditionHistory
+	Logger *slog.Logger
+	// WasRemoved, if not nil, reports whether a node is no longer a member, which also ends its conditions.
+	WasRemoved func(memberID string) bool
+	entries    []*conditionHistory
 }
 
 // A conditionHistory records when one condition was recently observed and logged.
@@ -74,6 +76,16 @@ func (l *Log) LogChanges(now time.Time, current []Condition) {
 	})
 }
 
+// PastGrace returns the current conditions that have outlasted their grace period.
+func (l *Log) PastGrace(now time.Time) (all []Condition) {
+	for _, e := range l.entries {
+		if !e.presentSince.IsZero() && now.Sub(e.presentSince) >= e.grace {
+			all = append(all, e.latest)
+		}
+	}
+	return all
+}
+
 func (l *Log) markConditionPresent(now time.Time, e *conditionHistory) {
 	if e.presentSince.IsZero() {
 		e.presentSince = now
@@ -101,7 +113,7 @@ func (l *Log) markConditionPresent(now time.Time, e *conditionHistory) {
 	e.open.loggedAt = now
 	e.open.level = level
 	e.open.advice = advice
-	l.write(e, level, e.latest.Begin, "advice", advice)
+	l.write(e, level, e.latest.Begin, append([]any{"advice", advice}, e.latest.LogAttrs...)...)
 }
 
 // numberPattern matches counts, sizes and durations, but not the digits in a name such as n1.
@@ -131,7 +143,11 @@ func (l *Log) markConditionAbsent(now time.Time, e *conditionHistory) {
 	if e.open.occurrences > 1 {
 		attrs = append(attrs, "occurrences", e.open.occurrences)
 	}
-	l.write(e, slog.LevelInfo, e.latest.End, attrs...)
+	message := e.latest.End
+	if id := e.latest.Member; id != "" && l.WasRemoved != nil && l.WasRemoved(id) {
+		message = id + " was removed from the cluster"
+	}
+	l.write(e, slog.LevelInfo, message, attrs...)
 	e.open = nil
 	e.endDelay = min(max(4*e.endDelay, minEndDelay), maxEndDelay)
 }

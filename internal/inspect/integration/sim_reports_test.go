@@ -379,3 +379,73 @@ func TestSimCompactShowsProgressWhileItWaits(t *testing.T) {
 		require.Less(t, atZero, time.Since(began)/4)
 	})
 }
+
+func TestSimScanIsReportedAsOneCall(t *testing.T) {
+	o := &kvtest.Options{MinDelay: 25 * time.Millisecond, MaxDelay: 27 * time.Millisecond, Stall: time.Hour}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Settle()
+		db := c.Node(0).DB()
+		for batch := range 20 {
+			var b kvstore.Batch
+			for i := range 1000 {
+				b.Put(fmt.Sprint("orders/", batch, "/", i), nil)
+			}
+			require.NoError(c.T, db.Apply(ctx, &b))
+		}
+		time.Sleep(time.Minute)
+		scanWith := func(kv kvstore.KV) func(string) {
+			return func(prefix string) {
+				for it, err := range kv.Scan(ctx, kvstore.Prefix(prefix)) {
+					require.NoError(c.T, err)
+					if it.Key == "orders/7/7" {
+						time.Sleep(20 * time.Second)
+					}
+				}
+			}
+		}
+		scanByCursor := func(prefix string) {
+			for page := (kvstore.Page{}); !page.Last; {
+				for next, err := range db.Pages(ctx, page.Next, kvstore.Prefix(prefix)) {
+					page = must(next, err)
+					break
+				}
+			}
+		}
+		var seconds []float64
+		for i, scan := range []func(string){scanWith(db), scanWith(c.Client(nil)), scanByCursor} {
+			prefix := "orders/"[:i]
+			scan(prefix)
+			for range 2 {
+				sim.PutOrDeleteKeyRange(c.T, db, 0, 300, false) // These keys are busier than the scan.
+			}
+			name := report.Name{Kind: report.Prefix, Key: report.Text(prefix)}
+			hot := slices.DeleteFunc(must(db.HotKeys(ctx)).Rows, func(k report.HotKey) bool { return k.Name != name })
+			require.Len(c.T, hot, 1, prefix)
+			require.InEpsilon(c.T, 1.0/60, hot[0].ReadsPerSecond, 0.1)
+			slow := slices.DeleteFunc(must(db.SlowCalls(ctx)).Rows, func(s report.SlowCall) bool { return s.Name != name })
+			require.Len(c.T, slow, 1, prefix)
+			require.Equal(c.T, "reading all keys of the store", slow[0].WaitedFor)
+			seconds = append(seconds, slow[0].Seconds)
+		}
+		require.Less(c.T, slices.Max(seconds), 1.5*slices.Min(seconds), "the caller's pause does not count: %v", seconds)
+	})
+}
+
+func TestSimSmallNumbersAreRight(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		for i := range 10 {
+			must(c.Node(0).DB().Put(ctx, kvstore.Group("outbox").Key(fmt.Sprint(i)), nil, kvstore.All))
+		}
+		require.EqualValues(t, "outbox", must(c.Node(0).DB().Usage(ctx, nil)).Prefixes[0].Prefix)
+		for i := range 6 {
+			time.Sleep(42 * time.Second)
+			require.EqualValues(t, 10, statusOf(c).EstimatedKeys)
+			sim.Flush(c, i%3)
+			require.EqualValues(t, 10, statusOf(c).EstimatedKeys, "after a flush")
+			c.Stop(i % 3)
+			c.Restart(i % 3)
+			c.Ready()
+			require.EqualValues(t, 10, statusOf(c).EstimatedKeys, "after a restart")
+		}
+	})
+}

@@ -68,7 +68,7 @@ func (m *Monitor) warnIfBudgetExceedsMemory(life *run.Lifecycle, budget, availab
 // storage directory that cannot be found.
 func (m *Monitor) SetupProblems() (faults []condition.Condition) {
 	if m.overBudget {
-		faults = append(faults, condition.Condition{Advice: wording.Errorf(overBudgetMessage)})
+		faults = append(faults, condition.NewUnlogged("options", "the memory budget of this node is too large", wording.Errorf(overBudgetMessage)))
 	}
 	if gone := m.coldDirErr.Load(); gone != nil && *gone != nil {
 		faults = append(faults, condition.NewWarning("cold-dir", "the cold directory is missing", "the cold directory is back", *gone))

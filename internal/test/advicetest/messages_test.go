@@ -27,11 +27,15 @@ func (w *world) hear(parts ...string) {
 	})
 }
 
+var relayedAdvice = regexp.MustCompile(`^\S+ reports: `)
+
 // listen records the advice in the status of each running node.
 func (w *world) listen() {
 	for _, n := range w.Running() {
 		s := w.status(n)
-		w.noteFrom(n.Index, s.Advice)
+		// What another member reports about itself is recorded as that member's message.
+		own := slices.DeleteFunc(strings.Split(s.Advice, ". Also, "), relayedAdvice.MatchString)
+		w.noteFrom(n.Index, strings.Join(own, ". Also, "))
 		if s.Change != nil {
 			w.noteFrom(n.Index, s.Change.Waiting)
 		}

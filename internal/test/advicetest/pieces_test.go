@@ -19,7 +19,7 @@ import (
 
 // sources are the files that word Status.Advice, and the errors about data, members and the archive.
 var sources = []string{
-	"backup.go", "config.go", "health.go", "status.go", "backup/*.go", "topology/*.go",
+	"backup.go", "config.go", "health.go", "problems.go", "status.go", "backup/*.go", "topology/*.go",
 	"internal/backup/*/*.go", "internal/cluster/*.go", "internal/cluster/fleet/*.go", "internal/inspect/limits/*.go",
 	"internal/repair/*.go", "internal/repair/move/*.go", "internal/store/*.go", "internal/base/settings/environment.go",
 }

@@ -121,7 +121,7 @@ var graph = map[string]edges{
 	"internal/strong":          {imports: []string{"internal/coord"}},
 	"internal/bridge":          {imports: part("internal/base/settings", "internal/base/access", "internal/base/socket", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
 	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology")},
-	"internal/inspect":         {imports: part("internal/coord/siblings", "lsm", "internal/cluster", "internal/repair/hints", "internal/repair", "internal/store")},
+	"internal/inspect":         {imports: part("internal/coord/siblings", "lsm", "internal/cluster", "internal/repair/hints", "internal/repair", "internal/store"), tests: []string{"admin"}},
 	"internal/inspect/limits":  {imports: part("internal/base/cgroup", "lsm", "lsm/vfs")},
 	"internal/base/settings":   {imports: []string{"internal/base/filename", "lsm", "lsm/vfs"}},
 	"internal/cluster/fleet":   {imports: []string{"topology"}, tests: []string{"ring"}},
@@ -140,7 +140,7 @@ var graph = map[string]edges{
 
 	// Above the root.
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},
-	"admin":        {imports: []string{".", "report", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/base/release", "internal/test/sim", "kvtest"}},
+	"admin":        {imports: []string{".", "report", "internal/base/activity", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/base/release", "internal/test/sim", "kvtest"}},
 	"backup":       {imports: part(".", "internal/base/filename", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/bridge", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "internal/base/settings", "internal/base/cursor", "internal/base/buffers", "internal/bridge", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},

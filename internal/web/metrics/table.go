@@ -1,6 +1,10 @@
 package metrics
 
-import "example.com/kvstore"
+import (
+	"slices"
+
+	"example.com/kvstore"
+)
 
 // This file lists the metrics that have no labels.
 
@@ -49,7 +53,9 @@ var clusterMetrics = []metricDef[*statusSummary]{
 	{"archive_faulty", "Whether any member reports an archive problem.",
 		func(r *statusSummary) any { return r.Archive.Fault != "" }},
 	{"advice_pending", "Whether the status reports a problem to fix.",
-		func(r *statusSummary) any { return r.Advice != "" }},
+		func(r *statusSummary) any {
+			return slices.ContainsFunc(r.Problems, func(p kvstore.Problem) bool { return p.Alerts })
+		}},
 	{"grants_faulty", "Whether the last reload of the grants failed.",
 		func(r *statusSummary) any { return r.GrantsFault != "" }},
 }

@@ -1,0 +1,237 @@
+package inspect
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/wording"
+)
+
+const (
+	// startupGrace is how long a node waits before it logs that it is not ready. The delay keeps a normal start
+	// from logging an error.
+	startupGrace = time.Minute
+	// fullStopGrace is how long a node waits before it logs a lost quorum, if all missing members announced their
+	// shutdown. The delay lets a whole cluster shut down without logging an error.
+	fullStopGrace = 20 * time.Second
+
+	// Calls count as failing once minFailedCalls have failed within a minute, and these had at least one in
+	// keysPerFailure of the keys. The ratio keeps the rare timeouts of a busy node from being a permanent problem.
+	minFailedCalls = 5
+	keysPerFailure = 1000
+)
+
+// ServingProblems returns the problems with this node's readiness, data and calls. notReady is nil if the node is
+// ready, and otherwise the advice.
+func (in *Inspector) ServingProblems(notReady error) (all []condition.Condition) {
+	if notReady != nil {
+		c := condition.NewWarning("not-ready", "this node is not ready", "this node is ready", notReady)
+		c.Summary = "this node is not ready, and rejects calls"
+		c.Level = slog.LevelError
+		if in.store.Loading.PendingPartitions() != nil {
+			c.Level = slog.LevelInfo // Being not ready is normal during a restore, which may take hours.
+		}
+		all = append(all, c.WithGracePeriod(startupGrace))
+	}
+	if v := in.cluster.View(); v != nil {
+		if lost := v.Held.Intersect(in.store.Damage.IncompletePartitions()).Len(); lost > 0 {
+			advice := fmt.Errorf("this node fetches %d partitions from their other owners; keep those running", lost)
+			all = append(all, condition.NewWarning("rebuilding", "is rebuilding lost data", "has rebuilt its data", advice).
+				ForMember(in.store.Self.ID).WithUrgency(condition.Listed))
+		}
+	}
+	if f := in.gauges.Failures.LastMinute(); f.FailedCalls >= minFailedCalls && f.FailedKeys*keysPerFailure >= f.Keys {
+		advice := wording.Errorf("calls are failing: %d in the last minute at this node; {DB.SlowCalls|'kvctl slow'} shows why", f.FailedCalls)
+		c := condition.NewWarning(callsFailing, "calls are failing", "calls have stopped failing", advice)
+		c.Summary = "calls are failing at this node"
+		all = append(all, c.WithUrgency(condition.Advised))
+	}
+	return all
+}
+
+// callsFailing names the only condition that is a symptom rather than a cause.
+const callsFailing = "calls-failing"
+
+// CompareWorstFirst orders problems by level and then by urgency. Failing calls follow their possible causes.
+func CompareWorstFirst(a, b condition.Condition) int {
+	rank := func(c condition.Condition) condition.Urgency {
+		if c.Name == callsFailing {
+			return condition.Routine
+		}
+		return c.Urgency
+	}
+	return cmp.Or(cmp.Compare(b.Level, a.Level), cmp.Compare(rank(a), rank(b)))
+}
+
+// ClusterHealth holds what a ready node has observed about its cluster. Fields without a comment are documented in
+// kvstore.Status.
+type ClusterHealth struct {
+	View                              *cluster.View
+	Members                           []MemberStatus // in the order of View.Nodes
+	AtRisk, NoQuorum, MissingReplicas int
+	// Trouble describes a problem with the membership and how to fix it, or is nil.
+	Trouble error
+	// Changing is set during a membership change. Waiting says what blocks that change, if anything.
+	Changing bool
+	Waiting  string
+}
+
+// Problems returns the problems with quorums, members and the membership. known holds the members' own problems.
+func (h *ClusterHealth) Problems(known []condition.Condition) (all []condition.Condition) {
+	if h.NoQuorum > 0 {
+		all = append(all, h.noQuorumProblem())
+	}
+	silent := h.selectMembers((*MemberStatus).IsUnresponsive)
+	for _, id := range silent {
+		all = append(all, h.memberDownProblem(id))
+	}
+	// Without Options.Owners, the warning about an unreachable member already describes the problem.
+	if h.NoQuorum == 0 && h.Trouble != nil && (silent == nil || h.View.Policy.Owners > 0) {
+		all = append(all, condition.NewWarning("membership", "the membership needs attention",
+			"the membership no longer needs attention", h.Trouble).WithGracePeriod(cluster.RollingRestartPause))
+	}
+	return slices.Concat(all, h.changeProblems(), h.laggingMemberProblems(conditionsNamed("rebuilding", known)))
+}
+
+func (h *ClusterHealth) selectMembers(match func(*MemberStatus) bool) (ids []string) {
+	for i := range h.Members {
+		if match(&h.Members[i]) {
+			ids = append(ids, h.View.Nodes[i].ID)
+		}
+	}
+	return ids
+}
+
+func (h *ClusterHealth) noQuorumProblem() condition.Condition {
+	silent := h.selectMembers((*MemberStatus).IsUnresponsive)
+	incomplete := h.selectMembers(func(m *MemberStatus) bool { return m.IncompletePartitions().Len() > 0 })
+	var causes, remedies []string
+	addCause := func(ids []string, singular, plural, remedy string) {
+		if ids == nil {
+			return
+		}
+		verb := plural
+		if len(ids) == 1 {
+			verb = singular
+		}
+		causes = append(causes, listMembers(ids)+" "+verb)
+		remedies = append(remedies, fmt.Sprintf(remedy, listMembers(ids)))
+	}
+	addCause(silent, "does not answer", "do not answer", "start %s, or fix the network")
+	addCause(h.selectMembers((*MemberStatus).RefusesWrites), "rejects writes", "reject writes", "check for a full or failing disk at %s")
+	addCause(incomplete, "lacks data", "lack data", "wait for %s to fetch the missing data")
+
+	c := condition.NewWarning("no-quorum", "the quorum is lost", "the quorum is back", h.Trouble).WithLevel(slog.LevelError)
+	if h.Trouble == nil {
+		c.Advice = errors.New("to restore the quorum, " + strings.Join(remedies, "; "))
+		c.Urgency = condition.Advised
+	}
+	c.Summary = "some keys have no quorum"
+	if h.NoQuorum == h.View.Ring.Partitions() {
+		c.Summary = "no key has a quorum"
+	}
+	if slices.ContainsFunc(h.View.Nodes, func(n cluster.Node) bool { return !n.Near }) {
+		c.Summary = "the quorum is lost, overall or in a data centre"
+	}
+	c.Summary += ", because " + strings.Join(causes, ", and ")
+	c.LogAttrs = []any{"partitions", h.NoQuorum}
+	hasFailed := func(id string) bool { return !h.View.HasAnnouncedStop(h.View.Ring.Index(id)) }
+	if silent != nil && !slices.ContainsFunc(silent, hasFailed) {
+		return c.WithGracePeriod(fullStopGrace)
+	}
+	return c.WithGracePeriod(condition.BriefGrace)
+}
+
+// listMembers joins IDs for use in a sentence. It names at most three.
+func listMembers(ids []string) string {
+	switch {
+	case len(ids) > 3:
+		return fmt.Sprintf("%s, %s and %d others", ids[0], ids[1], len(ids)-2)
+	case len(ids) == 3:
+		return ids[0] + ", " + ids[1] + " and " + ids[2]
+	}
+	return strings.Join(ids, " and ")
+}
+
+func (h *ClusterHealth) memberDownProblem(id string) condition.Condition {
+	i := h.View.Ring.Index(id)
+	c := condition.NewWarning("member-down", "is unreachable", "is reachable again", h.Trouble).ForMember(id)
+	if h.Trouble == nil || h.NoQuorum > 0 {
+		c.Advice = fmt.Errorf("%s does not answer; check its process, and the network to it", id)
+		c.Urgency = condition.Listed
+	}
+	c.Summary = id + " does not answer"
+	if h.NoQuorum == 0 {
+		c.Summary += "; the cluster is available"
+		if h.AtRisk > 0 {
+			c.Summary += ", but one more failure could cause an outage"
+		}
+	}
+	if !h.View.HoldsData(i) && !h.View.Standing(i).Votes() {
+		c.Level = slog.LevelInfo
+	}
+	if h.View.HasAnnouncedStop(i) {
+		return c.WithGracePeriod(condition.RestartGrace)
+	}
+	return c.WithGracePeriod(condition.BriefGrace)
+}
+
+func (h *ClusterHealth) changeProblems() (all []condition.Condition) {
+	if h.Changing {
+		c := condition.NewWarning("change", "the membership is changing", "the membership change has ended",
+			wording.Errorf("rebalancing needs no action; {Status|'kvctl status'} shows the progress"))
+		c.Summary = "the cluster is rebalancing: data is moving to its new owners"
+		all = append(all, c.WithLevel(slog.LevelInfo).WithGracePeriod(condition.BriefGrace).WithUrgency(condition.Listed))
+	}
+	if h.Waiting != "" {
+		c := condition.NewWarning("change-blocked", "the membership change is blocked",
+			"the membership change is no longer blocked", errors.New(h.Waiting))
+		// A normal change also waits at times, for example for the archive.
+		all = append(all, c.WithGracePeriod(cluster.RollingRestartPause).WithUrgency(condition.Listed))
+	}
+	if h.MissingReplicas > 0 && len(h.Members) > 1 && !h.Changing {
+		// The cluster may be small on purpose. A change that reduces the number of replicas logs its own warning.
+		advice := fmt.Errorf("each key lacks %d of its replicas; add members", h.MissingReplicas)
+		c := condition.NewWarning("few-replicas", "there are fewer owners than replicas", "the number of owners has changed", advice)
+		all = append(all, c.WithLevel(slog.LevelInfo).WithGracePeriod(condition.BriefGrace).WithUrgency(condition.Tolerable))
+	}
+	return all
+}
+
+// laggingMemberProblems returns a warning for each responding member that has a slow disk or is catching up.
+func (h *ClusterHealth) laggingMemberProblems(rebuilding []condition.Condition) (all []condition.Condition) {
+	for i, m := range h.Members {
+		n := &h.View.Nodes[i]
+		if m.IsUnresponsive() {
+			continue
+		}
+		if n.Degraded {
+			all = append(all, SlowDiskProblem(n.ID))
+		}
+		isRebuilding := slices.ContainsFunc(rebuilding, func(c condition.Condition) bool { return c.Member == n.ID })
+		if m.Lacking > 0 && !isRebuilding && !h.Changing {
+			advice := fmt.Errorf("%s lacks data of up to %d partitions; keep the other members running", n.ID, m.Lacking)
+			c := condition.NewWarning("catching-up", "is catching up", "is no longer catching up", advice).ForMember(n.ID)
+			c.Summary = n.ID + " is catching up on missed writes"
+			all = append(all, c.WithGracePeriod(cluster.RollingRestartPause).WithUrgency(condition.Routine))
+		}
+	}
+	return all
+}
+
+// SlowDiskProblem returns the warning that a member's write-ahead log is slow to sync. It stays out of the advice,
+// because a cluster may run on slow disks by choice.
+func SlowDiskProblem(memberID string) condition.Condition {
+	advice := fmt.Errorf("the disk of %s is slow: its write-ahead log takes over 100ms to sync; "+
+		"check whether that disk is failing or overloaded", memberID)
+	c := condition.NewWarning("slow-disk", "has a slow disk", "no longer reports a slow disk", advice).ForMember(memberID)
+	c.Summary = memberID + " is slow: its writes wait for its disk"
+	return c.WithGracePeriod(condition.BriefGrace).WithUrgency(condition.Listed)
+}

@@ -1,0 +1,72 @@
+package inspect
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/wording"
+)
+
+// problemRequests holds, for each audience, the key of an opLinks request that also asks for the member's own
+// problems. Versions up to 0.7.0 ignore the key.
+var problemRequests = []string{wording.Go: "g", wording.Kvctl: "k"}
+
+// maxRelayedProblems limits the problems that are accepted from one member.
+const maxRelayedProblems = 64
+
+// A relayedProblem is a member's own problem. It is sent as JSON, so the field names must not change.
+type relayedProblem struct {
+	Name, Summary, Advice string
+	// Message identifies the problem in the log. It is empty if the problem is not logged.
+	Message  string `json:",omitempty"`
+	Resource string `json:",omitempty"`
+	Level    slog.Level
+	Urgency  condition.Urgency
+}
+
+// encodeOwnProblems returns this node's own problems, or nil if it has none or the request does not ask for them. It
+// omits problems within their grace period, so that a normal start alarms no other member.
+func (in *Inspector) encodeOwnProblems(requestKey string) []byte {
+	reader := slices.Index(problemRequests, requestKey)
+	sources := in.problems.Load()
+	if reader < 0 || sources == nil {
+		return nil
+	}
+	var all []relayedProblem
+	for _, c := range sources.Own(wording.Reader(reader)) {
+		if in.IsPastGrace(c) {
+			all = append(all, relayedProblem{Name: c.Name, Summary: c.Headline(in.store.Self.ID), Message: c.Begin,
+				Advice: wording.Reader(reader).Tell(c.Advice), Resource: c.Resource, Level: c.Level, Urgency: c.Urgency})
+		}
+	}
+	if all == nil {
+		return nil
+	}
+	encoded, _ := json.Marshal(all) // Encoding numbers and strings cannot fail.
+	return encoded
+}
+
+// decodeRelayedProblems decodes a member's own problems, and words them for a reader at another member. None of them
+// raises an alert here, because the affected member does that.
+func decodeRelayedProblems(memberID string, encoded []byte) (all []condition.Condition) {
+	var problems []relayedProblem
+	if len(encoded) == 0 || json.Unmarshal(encoded, &problems) != nil {
+		return nil
+	}
+	for _, p := range problems[:min(len(problems), maxRelayedProblems)] {
+		advice := condition.NameNode(strings.TrimPrefix(p.Advice, "kvstore: "), memberID)
+		c := condition.Condition{Name: p.Name, Member: memberID, Summary: p.Summary, Resource: p.Resource, Level: p.Level,
+			Advice: fmt.Errorf("%s reports: %s", memberID, advice), Urgency: max(p.Urgency, condition.Advised), Source: condition.Relayed}
+		if p.Message != "" {
+			message := condition.NameNode(p.Message, memberID)
+			c.Begin = memberID + " reports: " + message
+			c.End = memberID + " no longer reports: " + message
+		}
+		all = append(all, c)
+	}
+	return all
+}

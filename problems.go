@@ -1,0 +1,294 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/inspect"
+	"example.com/kvstore/internal/wording"
+)
+
+// Each problem is declared once, as a condition.Condition that findProblems returns. The log, Status.Advice,
+// Status.String and the console only render that list.
+
+// A Problem is a lasting state of the cluster or of one member that an operator should know about.
+type Problem struct {
+	// Condition is the kind of problem, such as "clock" or "member-down". The names are stable, and the log uses
+	// them too. They are listed in docs/monitoring.md.
+	Condition string
+	// Member is the ID of the affected member, or empty for the whole cluster.
+	Member string
+	// Level is Error for lost service, Warn for lost redundancy or a wrong set-up, and Info for planned work.
+	Level slog.Level
+	// Summary is a headline, and Advice describes the problem and what to do. Their wording may change.
+	Summary, Advice string
+	// Resource is the Limit.Resource of the condition "limit".
+	Resource string `json:",omitempty"`
+	// Alerts reports whether the problem sets the reporting node's metric kvstore_advice_pending. What a member
+	// knows about itself sets that metric only at that member.
+	Alerts bool `json:",omitempty"`
+	// Tolerable reports that a healthy cluster may stay in this state, for example with fewer members than replicas.
+	Tolerable bool `json:",omitempty"`
+}
+
+const (
+	// minReportedBacklogAge is how far background work must be behind to be a problem.
+	minReportedBacklogAge = 30 * time.Minute
+	// maxRelayedAdvice limits the other members' own problems in Status.Advice, since all members may share a mistake.
+	maxRelayedAdvice = 8
+)
+
+func (db *DB) startReportingProblems() {
+	db.inspect.StartReportingProblems(inspect.ProblemSources{
+		Own:   func(reader wording.Reader) []condition.Condition { return db.ownProblems(db.collectOwnStatus(reader)) },
+		Local: func() []condition.Condition { return db.findProblems(db.collectStatus(db.life.Context(), localStatus)) },
+		Polled: func() []condition.Condition {
+			return db.findProblems(db.collectStatus(db.life.Context(), backgroundStatus))
+		},
+		IsStopping: db.isStopping,
+	})
+}
+
+func (db *DB) isStopping() bool { return db.move.IsStopping() || db.clients.IsDraining() }
+
+// findProblems returns all problems that the report shows.
+func (db *DB) findProblems(r *statusReport) []condition.Condition {
+	s := &r.status
+	all := slices.Concat(db.ownProblems(r), r.otherSettings, s.sharedProblems())
+	for _, m := range r.members {
+		all = append(all, m.Problems...)
+	}
+	if !s.Ready || r.view == nil {
+		// While this node is not ready, even healthy members may appear unresponsive to it.
+		return all
+	}
+	health := inspect.ClusterHealth{View: r.view, Members: r.members, Trouble: r.trouble,
+		AtRisk: s.AtRisk, NoQuorum: s.NoQuorum, MissingReplicas: s.MissingReplicas}
+	if s.Change != nil {
+		health.Changing = true
+		health.Waiting = s.Change.Waiting
+	}
+	return append(health.Problems(all), all...)
+}
+
+// ownProblems returns the problems that other members can learn only from this node.
+func (db *DB) ownProblems(r *statusReport) []condition.Condition {
+	var notReady error
+	if !r.status.Ready {
+		notReady = r.trouble
+	}
+	all := slices.Concat(db.inspect.ServingProblems(notReady), db.configurationProblems(), r.status.nodeProblems())
+	for i := range all {
+		all[i].Source = condition.Own
+	}
+	return all
+}
+
+// configurationProblems returns the problems with this node's configuration and environment.
+func (db *DB) configurationProblems() (all []condition.Condition) {
+	if err := db.checkDataCentreHasOwners(db.cluster.View()); err != nil {
+		all = append(all, condition.NewWarning("membership", "this data centre has no owners", "this data centre has owners", err).
+			WithGracePeriod(condition.RestartGrace))
+	}
+	if err := db.restorer.CheckNoStaleRestoreSettings(); err != nil {
+		all = append(all, condition.NewWarning("options", "the settings of a restore are left over",
+			"the settings of a restore no longer apply", err))
+	}
+	if db.archiveWarning != nil {
+		all = append(all, condition.NewUnlogged("archive", "the archive settings of this node need attention", db.archiveWarning))
+	}
+	all = slices.Concat(all, db.cluster.SetupProblems(), db.move.SetupProblems(), db.limits.SetupProblems())
+	for _, warning := range slices.Concat(db.opts.ignoredEnvVarWarnings(), db.opts.loaderWarnings.All()) {
+		all = append(all, condition.NewUnlogged("options", "a setting of this node needs attention", errors.New(warning)))
+	}
+	return all
+}
+
+// settingsMismatchWarnings returns a warning for each setting in which other members differ from this node.
+func (db *DB) settingsMismatchWarnings(ctx context.Context, v *cluster.View) (faults []condition.Condition) {
+	others := db.inspect.MismatchedSettings(ctx, v)
+	for _, s := range sharedOptions {
+		if ids := others[s.name]; ids != nil {
+			advice := wording.Errorf(s.wording+" is not the same at %s as at %s; restart those where it is wrong, one at a time, with the right one",
+				strings.Join(ids, ", "), db.store.Self.ID)
+			name := wording.Of(s.wording)
+			faults = append(faults, condition.NewWarning("options", "the members differ in "+name,
+				"no difference is seen any more in "+name, advice))
+		}
+	}
+	return faults
+}
+
+// nodeProblems returns the problems with the reporting node's grants, resources and background work.
+func (s Status) nodeProblems() (all []condition.Condition) {
+	if s.GrantsFault != "" {
+		advice := fmt.Errorf("%s keeps its earlier grants, and has revoked nothing: %s", s.NodeID, s.GrantsFault)
+		all = append(all, condition.NewWarning("grants", "the new grants cannot be used", "the grants are valid again", advice))
+	}
+	for _, l := range s.Limits {
+		c := condition.NewWarning("limit", "this node nears a limit: "+l.Resource,
+			"this node is clear of a limit again: "+l.Resource, fmt.Errorf("%s is near a limit: %v", s.NodeID, l))
+		c.Resource = l.Resource
+		if l.Resource == "indexes" {
+			// Indexes outgrow their memory on every large node, which only costs extra reads.
+			c.Urgency = condition.Tolerable
+		}
+		all = append(all, c)
+	}
+	return append(all, s.overdueWorkWarnings()...)
+}
+
+// overdueWorkWarnings returns a warning for each kind of background work that is more than minReportedBacklogAge
+// behind.
+func (s Status) overdueWorkWarnings() (all []condition.Condition) {
+	for _, b := range []struct {
+		work   string
+		age    time.Duration
+		level  slog.Level
+		format string // takes the node's ID and the age
+	}{
+		{"tombstone GC", s.HorizonAge, slog.LevelWarn,
+			"the horizon is %[2]v old: keys that were deleted or have expired since then still take space"},
+		{"hinted handoff", s.HintAge, slog.LevelWarn, "%s has kept hints for %v"},
+		{"repair", s.CatchUpAge, slog.LevelWarn, "%s has been catching up for %v"},
+		{"rebalancing", s.MoveAge, slog.LevelInfo, "%s has been copying partitions for %v"},
+		{"compaction", s.CompactionAge, slog.LevelWarn, "compactions of %s have waited for %v"},
+	} {
+		if b.age > minReportedBacklogAge {
+			advice := fmt.Errorf(b.format, s.NodeID, b.age.Round(time.Minute))
+			c := condition.NewWarning("backlog", b.work+" is behind", b.work+" has caught up", advice).WithLevel(b.level)
+			c.Urgency = condition.Advised // Each kind of work has its own alert.
+			if b.level == slog.LevelInfo {
+				c.Urgency = condition.Listed
+			}
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
+// sharedProblems returns the problems with grants, network links, disks and the archive that every member can see.
+func (s Status) sharedProblems() (all []condition.Condition) {
+	if len(s.OtherGrants) > 0 {
+		advice := fmt.Errorf("the grants of %s differ from those of %s; give all members the same",
+			strings.Join(s.OtherGrants, ", "), s.NodeID)
+		all = append(all, condition.NewWarning("grants", "the members have different grants",
+			"the members have the same grants again", advice).WithGracePeriod(condition.RestartGrace))
+	}
+	if trouble := s.formatBrokenLinks(); trouble != "" {
+		advice := errors.New(trouble + "; if that lasts, check the routes and firewalls between them")
+		all = append(all, condition.NewWarning("links", "links between members are down",
+			"the links between members are up again", advice).WithGracePeriod(condition.RestartGrace))
+	}
+	for _, m := range s.Members {
+		if m.RefusesWrites {
+			advice := fmt.Errorf("%s takes no writes; make space on its volume, which may also lack inodes or quota, "+
+				"or check its disk and restart it", m.ID)
+			all = append(all,
+				condition.NewWarning("no-writes", "rejects writes", "no longer reports rejecting writes", advice).ForMember(m.ID))
+		}
+	}
+	a := &s.Archive
+	if a.Fault != "" {
+		advice := errors.New("the archive is in trouble: " + a.Fault)
+		all = append(all, condition.NewWarning("archive", "the archive needs attention",
+			"the problem with the archive is resolved", advice).WithGracePeriod(condition.BriefGrace))
+	}
+	if a.Stall != "" {
+		advice := errors.New("the archive is falling behind: " + a.Stall)
+		c := condition.NewWarning("archive-behind", "the archive is behind", "the archive's lag has ended", advice)
+		c.Summary = fmt.Sprintf("the archive is %v behind", a.Behind.Round(time.Second))
+		all = append(all, c)
+	}
+	if a.Enabled && a.RestorableUntil.IsZero() && a.Fault == "" && a.Stall == "" {
+		advice := errors.New("the members are uploading their data to the archive")
+		all = append(all, condition.NewUnlogged("archive-behind", "the archive cannot be restored yet", advice).
+			WithLevel(slog.LevelInfo).WithUrgency(condition.Listed))
+	}
+	return all
+}
+
+// setProblems sorts the conditions, and renders them as s.Problems and s.Advice.
+func (s *Status) setProblems(all []condition.Condition, reader wording.Reader) {
+	slices.SortStableFunc(all, inspect.CompareWorstFirst)
+	var advice []string
+	relayed := 0
+	for _, c := range all {
+		p := Problem{Condition: c.Name, Member: c.Member, Level: c.Level, Summary: c.Headline(s.NodeID), Resource: c.Resource,
+			Advice: strings.TrimPrefix(reader.Tell(c.Advice), "kvstore: "),
+			Alerts: c.Urgency == condition.Alerting, Tolerable: c.Urgency == condition.Tolerable}
+		if c.Source == condition.Own {
+			p.Member = s.NodeID
+		}
+		s.Problems = append(s.Problems, p)
+		if c.Urgency > condition.Advised || slices.Contains(advice, p.Advice) {
+			continue
+		}
+		if c.Source == condition.Relayed {
+			relayed++
+		}
+		if c.Source != condition.Relayed || relayed <= maxRelayedAdvice {
+			advice = append(advice, p.Advice)
+		}
+	}
+	if omitted := relayed - maxRelayedAdvice; omitted > 0 {
+		advice = append(advice, fmt.Sprintf(reader.Of("{Status.Problems|'kvctl status'} lists %d more of other members"), omitted))
+	}
+	s.Advice = strings.Join(advice, ". Also, ")
+}
+
+// formatProblems returns a line for each distinct piece of advice.
+func (s Status) formatProblems() string {
+	problems := s.Problems
+	if problems == nil {
+		problems = s.problemsOfOlderVersion()
+	}
+	var b strings.Builder
+	shown := map[string]bool{}
+	for _, p := range problems {
+		if !shown[p.Advice] {
+			shown[p.Advice] = true
+			fmt.Fprintf(&b, "%s: %s\n", p.label(), p.Advice)
+		}
+	}
+	return b.String()
+}
+
+// label returns the first word of the problem's line. Scripts search for these words, so each condition keeps its own.
+func (p Problem) label() string {
+	if p.Level < slog.LevelWarn && !p.Alerts {
+		return "note"
+	}
+	switch p.Condition {
+	case "grants", "links", "no-writes", "slow-disk", "archive", "archive-behind", "limit", "backlog":
+		return "warning"
+	}
+	return "advice"
+}
+
+// problemsOfOlderVersion reconstructs the list for a status from version 0.7.0 or older. It consists of the advice,
+// and of the problems that only the other fields show.
+func (s Status) problemsOfOlderVersion() (all []Problem) {
+	if s.Advice != "" {
+		all = append(all, Problem{Level: slog.LevelWarn, Advice: s.Advice})
+	}
+	inFields := append(s.nodeProblems(), s.sharedProblems()...)
+	for _, m := range s.Members {
+		if m.Degraded && !m.Silent {
+			inFields = append(inFields, inspect.SlowDiskProblem(m.ID))
+		}
+	}
+	for _, c := range inFields {
+		if advice := c.Advice.Error(); !strings.Contains(s.Advice, advice) {
+			all = append(all, Problem{Condition: c.Name, Level: c.Level, Advice: advice})
+		}
+	}
+	return all
+}
