@@ -309,7 +309,7 @@ func (p Plan) String() string {
 			dropped++
 		}
 	}
-	fmt.Fprintf(&b, "from epoch %d: %d replicas move, about %d bytes in %v", p.Epoch, len(p.Moves)-dropped, p.Bytes, p.Duration)
+	fmt.Fprintf(&b, "from epoch %d: %d replicas move, and the members exchange about %d bytes in %v", p.Epoch, len(p.Moves)-dropped, p.Bytes, p.Duration)
 	if dropped > 0 {
 		fmt.Fprintf(&b, "; %d are given up", dropped)
 	}

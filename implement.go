@@ -94,7 +94,7 @@ func CallOf[Option any](opts []Option) (Call, error) {
 	}
 	switch _, ofWatch := any(opts).([]WatchOption); {
 	case ofWatch && c.KeysOnly:
-		err = errs.Invalidf("a watch always tells values{; leave KeysOnly out|}")
+		err = errs.Invalidf("a watch always returns values{; leave KeysOnly out|}")
 	case ofWatch && c.NamePrefix != "":
 		err = errs.Invalidf("watch a group or a prefix, not both")
 	}

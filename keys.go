@@ -355,7 +355,7 @@ func checkStrongOptions(w *coord.Write) error {
 func nonStrongLevel(callName string, explicit, fallback Consistency) (Consistency, error) {
 	switch {
 	case explicit == Strong:
-		return explicit, errs.Invalidf("the level strong is for single keys and their values, not for %s; use quorum", callName)
+		return explicit, errs.Invalidf("the level strong is not available for %s; use quorum", callName)
 	case explicit != Default:
 		return explicit, nil
 	case fallback == Strong:

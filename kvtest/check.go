@@ -48,6 +48,11 @@ func (c *Cluster) Check() {
 			"those through Node.DB are not recorded")
 	}
 	violations := c.Violations()
+	for _, n := range c.nodes {
+		if len(violations) > 0 && !n.Runs() && c.Running()[0].DB().Ring().Index(n.ID()) >= 0 {
+			c.T.Errorf("kvtest: %s is still down, so Check cannot read its keys; Restart it first", n.ID())
+		}
+	}
 	for _, v := range violations[:min(len(violations), maxReported)] {
 		c.T.Errorf("%v", v)
 	}

@@ -230,8 +230,11 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	t.limitWALToSpareSpace(logged, max(spare, 0))
 	was := t.space.refusingPuts.Swap(refusingPuts)
 	if was != refusingPuts {
-		t.o.Logger.Warn("lsm: the volume is nearly full, or has just recovered",
-			"values are refused", refusingPuts, "free", free, "set aside", required)
+		if refusingPuts {
+			t.o.Logger.Warn("lsm: the volume is nearly full; values are refused", "free", free, "set aside", required)
+		} else {
+			t.o.Logger.Info("lsm: the volume has free space again; values are accepted", "free", free, "set aside", required)
+		}
 		wake(t.space.samplingSignal)
 	}
 	return forCompaction, slack

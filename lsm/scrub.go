@@ -158,7 +158,7 @@ func (t *Tree) scrubLoop() {
 			// The scrub was resumed, and the result of its earlier part is unknown.
 			t.o.Logger.Info("lsm: scrub found no damage in the tables that were left to do", "bytes", t.stats.scrubbedBytes.Load()-before)
 		default:
-			t.o.Logger.Info("lsm: scrub found no damage", "bytes", t.stats.scrubbedBytes.Load()-before)
+			t.o.Logger.Info("lsm: scrub verified the tables that are in use", "bytes", t.stats.scrubbedBytes.Load()-before)
 		}
 		timer := time.NewTimer(scrubPause)
 		select {

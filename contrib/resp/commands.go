@@ -245,7 +245,7 @@ var unsupportedCommands = []unsupportedCommandList{
 	{"HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HPERSIST HTTL HPTTL", "all fields of a hash expire together; use EXPIRE and TTL", flagOneKey},
 	{"FCALL FUNCTION", "members keep no libraries; use EVAL", 0},
 	{"SUBSCRIBE PSUBSCRIBE SSUBSCRIBE PUBLISH SPUBLISH", "kvstore carries no messages between clients", 0},
-	{"MONITOR", "run kvctl top to see the busiest keys, or kvctl slow to see the slowest calls", 0},
+	{"MONITOR SLOWLOG", "run kvctl top to see the busiest keys, or kvctl slow to see the slowest calls", 0},
 	{"FLUSHALL FLUSHDB", "keys cannot be deleted all at once; use SCAN and DEL", 0},
 	{"WAIT WAITAOF", "a write is answered when the replicas of the server's write level have it; leave it out", 0},
 	{"SAVE BGSAVE SHUTDOWN REPLICAOF SLAVEOF SYNC PSYNC MIGRATE", "nodes are managed with kvctl", 0},

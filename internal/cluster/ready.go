@@ -279,7 +279,7 @@ func (c *Cluster) NotReadyError() error {
 func (c *Cluster) lostMajorityAdvice() error {
 	if c.cfg.Archives {
 		return wording.Errorf("restore the archive, which loses less than {DB.ForceRecoverWithDataLoss|'kvctl recover'}; " +
-			"{Status|'kvctl status'} tells how")
+			"{Status|'kvctl status'} explains how")
 	}
 	return wording.Errorf("see {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
 }
@@ -341,8 +341,8 @@ func (m *membership) notMemberError() error {
 			"if there is none yet, or its instances have all stopped, start all of these nodes with {Options.Expect|--expect}")
 	case allOutside && !m.cluster.cfg.Bootstrap:
 		return wording.Errorf("all seeds answer, and none is a member of a cluster; " +
-			"if there is none yet, start one of these nodes, and only one, with {Options.Bootstrap|--bootstrap}, " +
-			"or all of them with {Options.Expect|--expect}")
+			"if there is none yet, start all of these nodes with {Options.Expect|--expect}, " +
+			"or one of them, and only one, with {Options.Bootstrap|--bootstrap}")
 	case why != nil && outside == 0:
 		return fmt.Errorf("no seed answers: %w", why)
 	case why != nil:
@@ -428,7 +428,7 @@ func (l *rejectedConnLog) record(remote string, err error) {
 	case shouldLog && isNode:
 		l.log.Warn("kvstore: turned away a node that wanted to connect", "remote", remote, "err", err)
 	case shouldLog:
-		l.log.Warn("kvstore: turned away a client or a health check, whose TLS does not fit", "remote", remote, "err", err)
+		l.log.Warn("kvstore: turned away a client or a health check, because its TLS handshake failed", "remote", remote, "err", err)
 	}
 }
 

@@ -447,7 +447,7 @@ func (m *membership) selfUnreachableError() error {
 		return nil
 	}
 	slices.Sort(all)
-	return wording.Errorf("others cannot reach this node at %s, the address that it tells them; "+
+	return wording.Errorf("others cannot reach this node at %s, the address that it advertises; "+
 		"set {Options.Advertise|--advertise} to one at which they can (%s)", m.cluster.mux.Addr(), strings.Join(all, "; "))
 }
 

@@ -78,8 +78,8 @@ func (e *QuorumFailure) Error() string {
 	case e.Received == 0 && e.Alive < e.Required:
 		fmt.Fprintf(&b, "the call needs %d of the owners, and can reach %d", e.Required, e.Alive)
 	default:
-		fmt.Fprintf(&b, "the call needs %d of the owners, can reach %d, and got a usable answer from %d",
-			e.Required, e.Alive, e.Received)
+		fmt.Fprintf(&b, "the call needs %d of the owners, and got a usable answer from %d",
+			e.Required, e.Received)
 	}
 	if e.Cause != nil && !slices.ContainsFunc(e.Replicas, func(r ReplicaError) bool { return r.Err == e.Cause }) {
 		fmt.Fprintf(&b, "; %v", e.Cause)

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -232,7 +231,7 @@ func errorFromForwardReply(p *replica.ForwardReply, f *QuorumFailure, node strin
 	f.Received = int(p.Received)
 	f.Alive = int(p.Alive)
 	kind := errs.FromFaultCode(p.Fault)
-	told := fmt.Errorf("%w, says %s: %s", kind, node, p.Text)
+	told := errs.ReportedBy(node, kind, p.Text)
 	switch {
 	case errs.IsAny(kind, errs.Unavailable, errs.Timeout, errs.Partial, errs.DataLoss):
 		f.Replicas = []ReplicaError{{Node: node, Err: errors.New(p.Text)}}

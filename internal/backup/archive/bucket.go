@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -95,6 +96,9 @@ func (e *BucketError) Error() string {
 	if e.cause == errSlowLink {
 		return fmt.Sprintf("kvstore: the archive cannot be %s yet: %v; the next try gets more time; "+
 			"if this lasts, check the link's bandwidth", e.verb, e.cause)
+	}
+	if strings.Contains(e.cause.Error(), "signed by unknown authority") { // A Bucket may keep only the text of its errors.
+		return fmt.Sprintf("kvstore: the archive cannot be %s: %v; for S3, AWS_CA_BUNDLE must name that authority's PEM file", e.verb, e.cause)
 	}
 	return fmt.Sprintf("kvstore: the archive cannot be %s: %v; check its address, credentials and free space, "+
 		"or for a directory, its mount and permissions", e.verb, e.cause)

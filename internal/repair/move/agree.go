@@ -94,7 +94,7 @@ func (m *Mover) proposeUntilAgreed(
 				return m.outdatedSoftwareError(ctx, v, err)
 			}
 		case err != nil && (ctx.Err() != nil || run.Since(began) > m.store.Keys.SyncTime.ScaleTimeout(agreeTimeout)):
-			return wording.Errorf("%w: the members have not agreed on the change so far, but still may; {Status|'kvctl status'} tells", err)
+			return wording.Errorf("%w: the members have not agreed on the change so far, but still may; {Status|'kvctl status'} shows whether they have", err)
 		}
 	}
 }

@@ -124,7 +124,7 @@ func validateMembersToExpel(v *cluster.View, goneIDs []string, validatedEarlier 
 }
 
 var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing to recover from; " +
-	"{Status|'kvctl status'} tells if anything else is to be done")
+	"{Status|'kvctl status'} shows whether anything else needs to be done")
 
 // validateForcedRecovery checks whether a forced recovery may start. It returns rejectErr if the recovery is unnecessary or
 // names the wrong members, and waitErr if the caller should try again later.

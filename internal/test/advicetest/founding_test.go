@@ -49,7 +49,7 @@ var foundingRows = []row{
 	{
 		name:  "nobody begins, and all get Expect",
 		cause: startWithoutFounder,
-		says:  []string{"or all of them with --expect"},
+		says:  []string{"none yet, start all of these nodes with --expect"},
 		remedy: func(w *world) {
 			w.expect(3)
 			w.restart(0, 1, 2)
