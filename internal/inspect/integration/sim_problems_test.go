@@ -29,7 +29,7 @@ type stagedProblem struct {
 	cause             func(*kvtest.Cluster)
 	// repeat is called before each check of the views.
 	repeat func(*kvtest.Cluster)
-	// seenAt and loggedAt default to n0 and n2. alertsAt lists those of seenAt at which the problem raises the alert.
+	// seenAt defaults to n0 and n2, and loggedAt to seenAt. alertsAt lists where the problem raises the alert.
 	seenAt, loggedAt, alertsAt []int
 	notInAdvice                bool
 }
@@ -97,12 +97,13 @@ func stagedProblems() map[string]stagedProblem {
 			c.Partition(n2)
 			c.Restart(2)
 		}},
-		"links": {condition: "links", loggedAt: n0, alertsAt: both, cause: cutLink},
+		// For n2, a broken link means that n1 is down. Nor can n2 learn of the writes that n1 holds for it.
+		"links": {condition: "links", seenAt: n0, alertsAt: n0, cause: cutLink},
 		"calls failing": {condition: "calls-failing", member: "n2", cause: cutLink, repeat: func(c *kvtest.Cluster) {
 			_, err := c.Node(2).DB().Put(ctx, "secret-key", nil, kvstore.All)
 			require.Error(c.T, err)
 		}},
-		"catching up": {condition: "catching-up", member: "n2", loggedAt: n0, notInAdvice: true, cause: func(c *kvtest.Cluster) {
+		"catching up": {condition: "catching-up", member: "n2", seenAt: n0, notInAdvice: true, cause: func(c *kvtest.Cluster) {
 			cutLink(c)
 			sim.PutTestValue(c, 1, "secret-key", 2)
 		}},
