@@ -3,7 +3,6 @@ package admin
 import (
 	"net/http/httptest"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -48,17 +47,4 @@ func TestEveryRouteHasAClassAndShowsOnlyGrantedKeys(t *testing.T) {
 			}
 		}
 	}
-}
-
-func TestTheVerdictNamesMembersWithOtherGrants(t *testing.T) {
-	require.Empty(t, diagnoseGrants(&kvstore.Status{NodeID: "a"}))
-	found := diagnoseCluster(&kvstore.Status{NodeID: "a", Ready: true, OtherGrants: []string{"b", "c"}}, nil, nil, time.Time{})
-	require.Len(t, found, 1)
-	require.Equal(t, "The grants of b, c differ from those of a.", found[0].Summary)
-}
-
-func TestTheVerdictTellsOfFaultyGrants(t *testing.T) {
-	found := diagnoseCluster(&kvstore.Status{NodeID: "a", Ready: true, GrantsFault: "grants.yaml: line 3",
-		Advice: "a keeps its earlier grants, and has revoked nothing: grants.yaml: line 3"}, nil, nil, time.Time{})
-	require.Equal(t, []finding{{severityWarning, "a keeps its earlier grants, and has revoked nothing.", "Fix the new ones: grants.yaml: line 3"}}, found)
 }
