@@ -198,7 +198,7 @@ type ConflictError struct {
 // Error returns a one-line message that ends with the outcome.
 func (e *ConflictError) Error() string {
 	if e.Refused && len(e.Item.siblings) > 1 {
-		return fmt.Sprintf("kvstore: the write was refused, and key %s has concurrent values (siblings); merge them with Update; outcome: %v",
+		return fmt.Sprintf("kvstore: the write was refused, and key %s has concurrent values (siblings); read and merge them first; outcome: %v",
 			QuoteKey(e.Item.Key), e.outcome)
 	}
 	if e.Refused {

@@ -90,14 +90,14 @@ func (m *memberView) stateLabel() (string, severity) {
 		return "slow", severityWarning
 	case m.ShortOfDisk:
 		return "low on disk", severityWarning
-	case m.needsAttention && m.Lacking == 0:
-		return "has a problem", severityWarning
 	case m.Leaving:
 		return "leaving", severityTransient
 	case m.Stopping:
 		return "stopping", severityTransient
 	case m.Standby && m.Partitions > 0:
 		return "taking over", severityTransient
+	case m.needsAttention && !m.Joining && m.Lacking == 0:
+		return "has a problem", severityWarning
 	case m.Standby:
 		return "standby", severityOK
 	case m.Joining:

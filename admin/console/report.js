@@ -106,7 +106,7 @@ export function nameOf({ kind, group = "", key = "", truncated, query }) {
   const parts = [
     kind === "group" && h("span", { class: "badge muted" }, "group"),
     kind === "group key" && h("span", { class: "muted" }, text(group), " › "),
-    kind === "prefix" && h("span", { class: "badge muted" }, key ? "prefix" : "all keys"),
+    kind === "prefix" && h("span", { class: "badge muted" }, key ? "prefix scan" : "full scan"),
     (kind !== "prefix" || key !== "") && text(kind === "group" ? group : key),
     truncated && "…",
   ];

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -326,5 +327,37 @@ func TestSimLogOfCrashAndRemoval(t *testing.T) {
 		text := log.after(c, time.Minute)
 		require.Contains(c.T, text, "n2 was removed from the cluster")
 		require.NotContains(c.T, text, "reachable again")
+	})
+}
+
+func TestSimDeployUnderLoadHasNoWarning(t *testing.T) {
+	runLogged(t, nil, func(c *kvtest.Cluster, log *clusterLog) {
+		remote := c.Client(nil)
+		running, stop := context.WithCancel(ctx)
+		var callers sync.WaitGroup
+		defer callers.Wait()
+		defer stop()
+		for i := range 12 {
+			callers.Go(func() {
+				// The log is under test, so the results are ignored.
+				for ; running.Err() == nil; time.Sleep(50 * time.Millisecond) {
+					_, _ = remote.Put(running, fmt.Sprint(i), nil)
+					_, _ = remote.Get(running, fmt.Sprint(i), kvstore.Strong)
+					_, _ = remote.Update(running, fmt.Sprint("contended", i%4), updateAfter(0))
+				}
+			})
+		}
+		for i := range 3 {
+			require.NoError(c.T, c.Node(i).DB().Shutdown(ctx))
+			c.Stop(i)
+			time.Sleep(2 * time.Second)
+			c.Restart(i)
+			c.Ready()
+		}
+		c.Restart(3)
+		c.Ready()
+		sim.AwaitStableMembership(c)
+		decommission(c, 3)
+		require.NotRegexp(c.T, "WARN|ERROR", log.after(c, 4*time.Second))
 	})
 }
