@@ -106,9 +106,14 @@ func (w *writer) collectActorsAndSize(s *stateContent) {
 		w.collectActor(v.dot)
 		w.size += countBytes + len(v.value)
 	}
-	for i := range s.fields {
-		w.size += countBytes + len(s.fields[i].name) + 1
-		w.collectActorsAndSize(&s.fields[i].store)
+	if e := s.fields.encoded; e != nil {
+		w.actors = e.appendActors(w.actors, s.fields.changed)
+		w.size += len(e.span(0, e.len()))
+	}
+	for i := range s.fields.changed {
+		f := &s.fields.changed[i]
+		w.size += countBytes + len(f.Name) + 1
+		w.collectActorsAndSize(&f.store)
 	}
 }
 
@@ -187,21 +192,40 @@ func (w *writer) writeContent(k Kind, s *stateContent) {
 		w.writeCount(len(s.register))
 		for _, v := range s.register {
 			w.writeDot(v.dot)
-			w.writeString(string(v.value))
+			w.writeCount(len(v.value))
+			w.b = append(w.b, v.value...)
 		}
 	case MapKind:
-		w.writeCount(len(s.fields))
-		for i := range s.fields {
-			w.writeString(s.fields[i].name)
-			w.b = append(w.b, byte(s.fields[i].kind))
-			w.writeContent(s.fields[i].kind, &s.fields[i].store)
-		}
+		w.writeFields(s.fields)
 	}
 }
 
+// writeFields encodes the changed fields of a map, and copies the others.
+func (w *writer) writeFields(m fieldMap) {
+	w.writeCount(m.count)
+	actorIndexes := m.encoded.actorIndexesIn(w.actors)
+	m.walk(func(from, to int) {
+		w.b = m.encoded.appendSpan(w.b, from, to, actorIndexes)
+	}, func(f *field) {
+		w.writeString(f.Name)
+		w.b = append(w.b, byte(f.Kind))
+		w.writeContent(f.Kind, &f.store)
+	})
+}
+
 // Decode decodes the output of Append and rejects any other input. The result does not alias b, and uses at most
-// about 15 times as much memory as b.
+// about 15 times as much memory as b. The fields of a map are validated at once, but decoded only when they are used.
 func Decode(b []byte) (State, error) {
+	s, err := DecodeNoCopy(b)
+	if e := s.store.fields.encoded; e != nil {
+		e.b = bytes.Clone(e.b)
+	}
+	return s, err
+}
+
+// DecodeNoCopy is like [Decode], but saves copying a map. The result, and the states and register values derived from
+// it, may alias b, which must not change while they are in use.
+func DecodeNoCopy(b []byte) (State, error) {
 	r := reader{b: b}
 	var s State
 	s.kind, s.context = r.readHeader()
@@ -216,11 +240,11 @@ func Decode(b []byte) (State, error) {
 // MergeEncoded merges two encoded states and returns the encoded result. It is for replicas that handle values as
 // bytes.
 func MergeEncoded(a, b []byte) ([]byte, error) {
-	x, err := Decode(a)
+	x, err := DecodeNoCopy(a)
 	if err != nil {
 		return nil, err
 	}
-	y, err := Decode(b)
+	y, err := DecodeNoCopy(b)
 	if err != nil {
 		return nil, err
 	}
@@ -296,7 +320,7 @@ func DecodeMutation(b []byte) (Mutation, error) {
 				*names = append(*names, r.readString())
 			}
 		}
-	case action == actionAssign && m.targetKind() == RegisterKind:
+	case action == actionAssign && (m.targetKind() == RegisterKind || m.targetKind() == ScalarKind):
 		m.Value = bytes.Clone(r.take(len(r.b) - r.off))
 	default:
 		r.fail("unknown action")

@@ -1,74 +1,14 @@
 package crdt
 
 import (
+	"bytes"
 	"cmp"
-	"fmt"
 	"slices"
+	"sort"
 	"strings"
 
 	"example.com/kvstore/vclock"
 )
-
-// A field is one entry of a map. It is identified by both name and kind, so fields with the same name and different
-// kinds coexist and never have to merge. An empty field is removed from the map.
-type field struct {
-	name  string
-	kind  Kind
-	store stateContent
-}
-
-func (f *field) compare(g *field) int {
-	return cmp.Or(strings.Compare(f.name, g.name), cmp.Compare(f.kind, g.kind))
-}
-
-func findField(fields []field, name string, kind Kind) (int, bool) {
-	return slices.BinarySearchFunc(fields, field{name: name, kind: kind}, func(f, g field) int { return f.compare(&g) })
-}
-
-// setField returns a copy of fields with f inserted or replaced. If f is empty, it is removed instead.
-func setField(fields []field, f field) []field {
-	i, ok := findField(fields, f.name, f.kind)
-	out := slices.Clone(fields)
-	switch {
-	case ok && f.store.isEmpty():
-		return slices.Delete(out, i, i+1)
-	case ok:
-		out[i] = f
-		return out
-	case f.store.isEmpty():
-		return out
-	}
-	return slices.Insert(out, i, f)
-}
-
-func mergeFields(a []field, seenA causalContext, b []field, seenB causalContext) []field {
-	var j []field
-	for len(a) > 0 || len(b) > 0 {
-		var f field
-		var x, y stateContent
-		switch order := compareNextItemsToMerge(len(a), len(b), func() int { return a[0].compare(&b[0]) }); {
-		case order < 0:
-			f = a[0]
-			x = a[0].store
-			a = a[1:]
-		case order > 0:
-			f = b[0]
-			y = b[0].store
-			b = b[1:]
-		default:
-			f = a[0]
-			x = a[0].store
-			y = b[0].store
-			a = a[1:]
-			b = b[1:]
-		}
-		f.store = mergeContents(x, seenA, y, seenB)
-		if !f.store.isEmpty() {
-			j = append(j, f)
-		}
-	}
-	return j
-}
 
 // A Field identifies an entry of a map. Two fields with the same name but different kinds are separate entries.
 type Field struct {
@@ -76,84 +16,175 @@ type Field struct {
 	Kind Kind
 }
 
+func (f Field) compare(g Field) int {
+	return cmp.Or(strings.Compare(f.Name, g.Name), cmp.Compare(f.Kind, g.Kind))
+}
+
 // Fields returns the fields of a map, sorted by name and then by kind.
 func (s State) Fields() []Field {
-	out := make([]Field, len(s.store.fields))
-	for i, f := range s.store.fields {
-		// Clone the name, or it would keep the whole decoded value in memory.
-		out[i] = Field{strings.Clone(f.name), f.kind}
-	}
+	m := s.store.fields
+	out := make([]Field, 0, m.count)
+	m.walk(func(from, to int) {
+		for i := from; i < to; i++ {
+			out = append(out, m.encoded.key(i))
+		}
+	}, func(f *field) {
+		out = append(out, f.Field)
+	})
 	return out
 }
 
 // Field returns a read-only view of a map entry, and reports whether the entry exists.
 func (s State) Field(f Field) (State, bool) {
-	i, ok := findField(s.store.fields, f.Name, f.Kind)
-	if !ok {
+	content := s.store.fields.get(f)
+	if content.isEmpty() {
 		return State{}, false
 	}
-	return State{kind: f.Kind, context: s.context, store: s.store.fields[i].store}, true
+	return State{kind: f.Kind, context: s.context, store: content}, true
 }
 
-// ApplyToFields applies several mutations to a map, as one change with the unique ID d. It is like calling
-// [State.Apply] for each in order, but copies the map only once.
-//
-// Besides the errors of Apply, it returns ErrKind if a mutation is not for a map. It returns ErrLimit if a field is
-// changed twice, unless the field is removed in between.
-func (s State) ApplyToFields(mutations []Mutation, d vclock.Dot) (State, error) {
-	if len(mutations) == 0 {
-		return s, nil
+// HasField reports whether a map has the entry f. Unlike [State.Field], it does not decode the entry.
+func (s State) HasField(f Field) bool { return s.store.fields.has(f) }
+
+// ScalarLen returns the number of names under which a map has a counter, a register or both. See [ScalarKind].
+func (s State) ScalarLen() (n int) {
+	m := s.store.fields
+	var last []byte
+	count := func(name []byte, kind Kind) {
+		if kind != SetKind && (n == 0 || !bytes.Equal(name, last)) {
+			last = name
+			n++
+		}
 	}
-	changed := make(map[Field]stateContent, len(mutations))
-	for i := range mutations {
-		m := &mutations[i]
-		if m.Kind != MapKind {
-			return State{}, fmt.Errorf("%w: a %v has no fields", ErrKind, m.Kind)
+	m.walk(func(from, to int) {
+		for i := from; i < to; i++ {
+			name, kind, _ := m.encoded.split(i)
+			count(name, kind)
 		}
-		if err := checkApplyPreconditions(s.kind, s.context, m, d); err != nil {
-			return State{}, err
-		}
-		if m.Remove {
-			changed[m.Field] = stateContent{}
-			continue
-		}
-		content, again := changed[m.Field]
-		if !content.isEmpty() {
-			// Reject a second change to the same field. It would have the same ID as the first, and a counter needs
-			// a different ID for each change.
-			return State{}, fmt.Errorf("%w: more than one change of the field %q", ErrLimit, m.Field.Name)
-		}
-		if !again {
-			before, _ := s.Field(m.Field)
-			content = before.store
-		}
-		content, err := content.apply(m, d, nil)
-		if err != nil {
-			return State{}, err
-		}
-		changed[m.Field] = content
-	}
-	return State{MapKind, s.context.Add(d), stateContent{fields: replaceFields(s.store.fields, changed)}}, nil
+	}, func(f *field) {
+		count([]byte(f.Name), f.Kind)
+	})
+	return n
 }
 
-// replaceFields is like setField for many fields at once.
-func replaceFields(fields []field, changed map[Field]stateContent) []field {
-	changes := make([]field, 0, len(changed))
-	for f, content := range changed {
-		changes = append(changes, field{f.Name, f.Kind, content})
+// A field is one decoded entry of a map. It is identified by both name and kind, so fields with the same name and
+// different kinds coexist and never have to merge.
+type field struct {
+	Field
+	store stateContent
+}
+
+func findField(fields []field, f Field) (int, bool) {
+	return sort.Find(len(fields), func(i int) int { return f.compare(fields[i].Field) })
+}
+
+// A fieldMap holds the fields of a map: the encoding that it was read from, and the fields that have changed since.
+// Most calls need only one field, so the others are never decoded. A fieldMap is immutable.
+type fieldMap struct {
+	encoded *encodedFields
+	// changed is sorted, and takes precedence over encoded. An empty field marks an encoded field as removed.
+	changed []field
+	// count is the number of fields in the map.
+	count int
+}
+
+// get returns the content of a field, which is empty if the field does not exist.
+func (m fieldMap) get(f Field) stateContent {
+	if i, found := findField(m.changed, f); found {
+		return m.changed[i].store
 	}
-	slices.SortFunc(changes, func(f, g field) int { return f.compare(&g) })
-	out := make([]field, 0, len(fields)+len(changes))
+	if i, found := m.encoded.find(f); found {
+		return m.encoded.decode(i)
+	}
+	return stateContent{}
+}
+
+func (m fieldMap) has(f Field) bool {
+	if i, found := findField(m.changed, f); found {
+		return !m.changed[i].store.isEmpty()
+	}
+	return m.encoded.has(f)
+}
+
+// with returns a copy of m in which the given fields are inserted or replaced, or removed if they are empty. They
+// must be sorted and distinct.
+func (m fieldMap) with(changes []field) fieldMap {
+	if len(changes) == 0 {
+		return m
+	}
+	next := fieldMap{m.encoded, make([]field, 0, len(m.changed)+len(changes)), m.count}
+	earlier := m.changed
 	for _, f := range changes {
-		i, found := findField(fields, f.name, f.kind)
-		out = append(out, fields[:i]...)
+		i, found := findField(earlier, f.Field)
+		next.changed = append(next.changed, earlier[:i]...)
 		if found {
 			i++
 		}
-		fields = fields[i:]
+		earlier = earlier[i:]
+		if m.has(f.Field) {
+			next.count--
+		}
 		if !f.store.isEmpty() {
-			out = append(out, f)
+			next.count++
+		}
+		if !f.store.isEmpty() || m.encoded.has(f.Field) {
+			next.changed = append(next.changed, f)
 		}
 	}
-	return append(out, fields...)
+	next.changed = append(next.changed, earlier...)
+	return next
+}
+
+// walk visits all fields in order. It passes each run of unchanged fields to visitEncoded, as an index range of
+// m.encoded that may be empty, and each other field to visitChanged.
+func (m fieldMap) walk(visitEncoded func(from, to int), visitChanged func(*field)) {
+	next := 0
+	for i := range m.changed {
+		f := &m.changed[i]
+		at, found := m.encoded.find(f.Field)
+		visitEncoded(next, at)
+		next = at
+		if found {
+			next++
+		}
+		if !f.store.isEmpty() {
+			visitChanged(f)
+		}
+	}
+	visitEncoded(next, m.encoded.len())
+}
+
+// fieldsThatMayHaveDot returns a new sorted list that includes all fields with a dot that satisfies matches.
+func (m fieldMap) fieldsThatMayHaveDot(matches func(vclock.Dot) bool) (fields []field) {
+	m.walk(func(from, to int) {
+		for i := from; i < to; i++ {
+			if m.encoded.hasDot(i, matches) {
+				fields = append(fields, field{m.encoded.key(i), m.encoded.decode(i)})
+			}
+		}
+	}, func(f *field) {
+		fields = append(fields, *f)
+	})
+	return fields
+}
+
+// mergeFields merges two maps. It decodes only the fields that may differ, because merging equal fields changes
+// nothing.
+func mergeFields(a fieldMap, seenA causalContext, b fieldMap, seenB causalContext) fieldMap {
+	if a.count == 0 && b.count == 0 {
+		return fieldMap{}
+	}
+	keys := differingFields(a.encoded, b.encoded)
+	for _, changed := range [...][]field{a.changed, b.changed} {
+		for i := range changed {
+			keys = append(keys, changed[i].Field)
+		}
+	}
+	slices.SortFunc(keys, Field.compare)
+	keys = slices.Compact(keys)
+	merged := make([]field, len(keys))
+	for i, f := range keys {
+		merged[i] = field{f, mergeContents(a.get(f), seenA, b.get(f), seenB)}
+	}
+	return a.with(merged)
 }

@@ -22,7 +22,7 @@ type Mutation struct {
 	Request string
 	// Add and Drop list the elements to add to and remove from a set. An element in both lists is added.
 	Add, Drop []string
-	// Value is assigned to a register.
+	// Value is assigned to a register, or to a field of [ScalarKind].
 	Value []byte
 
 	// TTL, if not zero, makes the whole value expire that long after the change, in whole milliseconds. State.Apply
@@ -49,7 +49,7 @@ func (m *Mutation) Check() error {
 			return fmt.Errorf("%w: a %v has no fields", ErrKind, m.Kind)
 		}
 	case MapKind:
-		if k := m.Field.Kind; k != CounterKind && k != SetKind && k != RegisterKind {
+		if k := m.Field.Kind; k != CounterKind && k != SetKind && k != RegisterKind && k != ScalarKind {
 			return fmt.Errorf("%w: a field cannot be a %v", ErrKind, k)
 		}
 	default:
@@ -96,16 +96,11 @@ func (s State) TakeOver(m Mutation, mutationID vclock.Dot, actorEnded func(vcloc
 		}
 		return next, nil
 	}
-	f := field{name: m.Field.Name, kind: m.Field.Kind}
-	if !m.Remove {
-		if i, ok := findField(s.store.fields, f.name, f.kind); ok {
-			f.store = s.store.fields[i].store
-		}
-		if f.store, err = f.store.apply(&m, mutationID, actorEnded); err != nil {
-			return State{}, err
-		}
+	edit := mapEdit{before: s.store.fields, dot: mutationID}
+	if err := edit.apply(&m, actorEnded); err != nil {
+		return State{}, err
 	}
-	next.store.fields = setField(s.store.fields, f)
+	next.store.fields = edit.finish()
 	return next, nil
 }
 

@@ -9,6 +9,10 @@ func ParseCount(text []byte) (n int64, ok bool) {
 	if len(text) == 0 || len(text) > len(buf) {
 		return 0, false
 	}
+	if first := text[0]; first != '-' && (first < '0' || first > '9') {
+		// Most text ends here, which saves ParseInt from allocating an error.
+		return 0, false
+	}
 	n, err := strconv.ParseInt(string(text), 10, 64)
 	if err != nil || string(strconv.AppendInt(buf[:0], n, 10)) != string(text) {
 		return 0, false

@@ -1,7 +1,6 @@
 package crdt
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 
@@ -17,6 +16,8 @@ type reader struct {
 	off    int
 	err    error
 	actors []actorDotStats
+	// sharesActors is set if actors belongs to a validated map, and must not be modified.
+	sharesActors bool
 	// copied is the whole input as a string, made on first use. Decoded strings are substrings of it, which saves
 	// an allocation for each.
 	copied string
@@ -34,6 +35,12 @@ type actorDotStats struct {
 func (a *actorDotStats) recordDot(stamp uint64) {
 	a.dots++
 	a.newest = max(a.newest, stamp)
+}
+
+func (r *reader) recordDot(a *actorDotStats, stamp uint64) {
+	if !r.sharesActors {
+		a.recordDot(stamp)
+	}
 }
 
 // readHeader reads a state's magic prefix, kind, causal context and actor list.
@@ -95,18 +102,10 @@ func (r *reader) readContent(k Kind) (s stateContent) {
 		n := r.readCount(minDotBytes + 1)
 		s.register = make(register, 0, n)
 		for range n {
-			s.register = append(s.register, registerValue{r.readDot(), bytes.Clone(r.bytes())})
+			s.register = append(s.register, registerValue{r.readDot(), r.bytes()})
 		}
-		checkDotOrder(r, s.register)
 	case MapKind:
-		n := r.readCount(minFieldBytes)
-		s.fields = make([]field, 0, n)
-		for range n {
-			s.fields = append(s.fields, r.readField())
-			if n := len(s.fields); n > 1 && s.fields[n-2].compare(&s.fields[n-1]) >= 0 {
-				r.fail("fields out of order")
-			}
-		}
+		s.fields = r.validateAndIndexFields()
 	}
 	return s
 }
@@ -121,7 +120,7 @@ func (r *reader) readIncrementWithID() (d vclock.Dot, delta int64, id []byte) {
 		if size := int(b[idAt-1]); 0 < size && size <= min(MaxRequestBytes, len(b)-idAt) {
 			a := &r.actors[b[0]]
 			stamp := binary.BigEndian.Uint64(b[1:])
-			a.recordDot(stamp)
+			r.recordDot(a, stamp)
 			r.off += idAt + size
 			return vclock.Dot{Stamp: stamp, Actor: a.id}, zigzagDecode(uint64(b[minDotBytes])), b[idAt : idAt+size]
 		}
@@ -203,7 +202,7 @@ func (r *reader) validateElementsFast(n int, previous []byte) (left int, last []
 		if rest[0] != 1 || int(rest[1]) >= len(actors) || !bytesLess(previous, name) {
 			break
 		}
-		actors[rest[1]].recordDot(binary.BigEndian.Uint64(rest[2:]))
+		r.recordDot(&actors[rest[1]], binary.BigEndian.Uint64(rest[2:]))
 		b = b[end:]
 		previous = name
 	}
@@ -244,18 +243,6 @@ func (r *reader) validateElement() (name []byte) {
 	return name
 }
 
-func (r *reader) readField() field {
-	f := field{name: r.readFieldName(), kind: Kind(r.byte())}
-	if f.kind != CounterKind && f.kind != SetKind && f.kind != RegisterKind {
-		r.fail("unknown kind of a field")
-	}
-	f.store = r.readContent(f.kind)
-	if f.store.isEmpty() {
-		r.fail("an empty field")
-	}
-	return f
-}
-
 // checkDotOrder records an error unless the items' dots are strictly ascending.
 func checkDotOrder[T dottedItem[T]](r *reader, items []T) {
 	for i := 1; i < len(items); i++ {
@@ -290,16 +277,8 @@ func (r *reader) readDot() vclock.Dot {
 	}
 	stamp := binary.BigEndian.Uint64(r.b[r.off:])
 	r.off += 8
-	r.actors[i].recordDot(stamp)
+	r.recordDot(&r.actors[i], stamp)
 	return vclock.Dot{Stamp: stamp, Actor: r.actors[i].id}
-}
-
-func (r *reader) readFieldName() string {
-	s := r.readString()
-	if len(s) > MaxNameBytes {
-		r.fail("a name that is too long")
-	}
-	return s
 }
 
 // bytes reads a length-prefixed byte string. The result aliases the input.

@@ -46,11 +46,10 @@ func (s State) AddedByBallots(seen vclock.History) (unseenPaxosChanges Mutation,
 			dots = append(dots, newest)
 		}
 	}
-	for i := range s.store.fields {
-		f := &s.store.fields[i]
+	for _, f := range s.store.fields.fieldsThatMayHaveDot(isNew) {
 		for _, t := range f.store.counter.totals {
 			if isNew(t.dot) {
-				unseenPaxosChanges.Add = append(unseenPaxosChanges.Add, f.name)
+				unseenPaxosChanges.Add = append(unseenPaxosChanges.Add, f.Name)
 				dots = append(dots, t.dot)
 			}
 		}
@@ -82,6 +81,10 @@ func (r *mutationDotReplacer) mutationAddsTo(target Field) bool {
 		_, listed := slices.BinarySearch(r.added, target.Name)
 		return listed
 	}
+	if r.m.Field.Kind == ScalarKind {
+		_, isCount := ParseCount(r.m.Value)
+		return isCount && !r.m.Remove && target == Field{r.m.Field.Name, CounterKind}
+	}
 	return target == r.m.Field && !r.m.Remove
 }
 
@@ -101,10 +104,12 @@ func (r *mutationDotReplacer) replaceDots(s stateContent, target Field, d vclock
 		s.set[i].dots = replaceItemDot(r, e.dots, changed && wasAdded, func(elementDot) elementDot { return elementDot(d) })
 	}
 
-	s.fields = slices.Clone(s.fields)
-	for i, f := range s.fields {
-		s.fields[i].store = r.replaceDots(f.store, Field{Name: f.name, Kind: f.kind}, d)
+	// Dots below all of the mutation's dots are never replaced.
+	fields := s.fields.fieldsThatMayHaveDot(func(dot vclock.Dot) bool { return len(r.old) > 0 && !dot.Less(r.old[0]) })
+	for i, f := range fields {
+		fields[i].store = r.replaceDots(f.store, f.Field, d)
 	}
+	s.fields = s.fields.with(fields)
 	return s
 }
 

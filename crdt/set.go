@@ -126,4 +126,4 @@ func (s State) Contains(element string) bool {
 }
 
 // Len returns the number of elements in a set, or of fields in a map.
-func (s State) Len() int { return len(s.store.set) + len(s.store.fields) }
+func (s State) Len() int { return len(s.store.set) + s.store.fields.count }

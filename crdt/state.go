@@ -21,6 +21,14 @@ const (
 	RegisterKind Kind = 4
 )
 
+// ScalarKind occurs only in the Field of a Mutation, and is never stored. It addresses the counter and the register
+// of one name as a single value, like a field of a Redis hash. Mutation.Value is stored in the counter if it is an
+// integer (see [ParseCount]), and otherwise in the register. The other of the two is removed. Mutation.Remove removes
+// both.
+//
+// Such mutations must be applied one after another, because concurrent assignments to a counter add up.
+const ScalarKind Kind = 5
+
 // String returns the name of the kind.
 func (k Kind) String() string {
 	switch k {
@@ -32,6 +40,8 @@ func (k Kind) String() string {
 		return "map"
 	case RegisterKind:
 		return "register"
+	case ScalarKind:
+		return "scalar"
 	}
 	return fmt.Sprintf("kind %d", uint8(k))
 }
@@ -66,7 +76,7 @@ type stateContent struct {
 	counter  counter
 	set      set
 	register register
-	fields   []field
+	fields   fieldMap
 }
 
 // Kind returns the state's kind, or 0 if the state has never been changed.
@@ -130,7 +140,7 @@ func mergeContents(a stateContent, seenA causalContext, b stateContent, seenB ca
 
 // isEmpty reports whether the store has no content.
 func (s *stateContent) isEmpty() bool {
-	return len(s.counter.totals) == 0 && len(s.counter.requests) == 0 && len(s.set) == 0 && len(s.register) == 0 && len(s.fields) == 0
+	return len(s.counter.totals) == 0 && len(s.counter.requests) == 0 && len(s.set) == 0 && len(s.register) == 0 && s.fields.count == 0
 }
 
 // A dottedItem is a piece of state tagged with the dot of the mutation that created it. If two items with the same

@@ -1,4 +1,4 @@
-// Package redishash defines how a Redis hash is stored in a CRDT map. The Redis server and kvctl share it.
+// Package redishash defines how a Redis hash is stored in a CRDT map. The Redis server, kvstore.Map and kvctl share it.
 //
 // A field whose value is an integer (see crdt.ParseCount) is a counter, and any other field is a register. A map
 // written from Go may hold more than a hash can show. Fields that are sets are left out of the hash. If a register
@@ -30,10 +30,17 @@ func FieldNames(hash crdt.State) []string {
 }
 
 // HasField reports whether the hash has a field with the given name.
-func HasField(hash crdt.State, name string) bool {
-	_, isRegister := hash.Field(newRegisterField(name))
-	_, isCounter := hash.Field(newCounterField(name))
-	return isRegister || isCounter
+func HasField(hash crdt.State, name string) bool { return EntryCount(hash, name) > 0 }
+
+// EntryCount returns how many entries of the map hold the named field. It is 2 if a register hides a counter.
+func EntryCount(hash crdt.State, name string) (n int) {
+	if hash.HasField(newRegisterField(name)) {
+		n++
+	}
+	if hash.HasField(newCounterField(name)) {
+		n++
+	}
+	return n
 }
 
 // FieldValue returns a field's value, which must not be modified. It is nil only if the field does not exist.
@@ -53,39 +60,27 @@ func FieldValue(hash crdt.State, name string) ([]byte, error) {
 	return strconv.AppendInt(nil, n, 10), err
 }
 
-// AppendSet appends the mutations that set a field of hash to value.
-//
-// An integer is stored as a counter, which remembers the request IDs of additions so that none is counted twice.
-// Replacing the counter would lose those IDs. If the old and new values are both integers, the mutations therefore
-// add the difference instead.
-func AppendSet(dst []crdt.Mutation, hash crdt.State, name string, value []byte) []crdt.Mutation {
-	n, isCount := crdt.ParseCount(value)
-	if !isCount {
-		dst = appendRemoval(dst, hash, newCounterField(name))
-		return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: newRegisterField(name), Value: value})
-	}
-	dst = appendRemoval(dst, hash, newRegisterField(name))
-	counter, _ := hash.Field(newCounterField(name))
-	old, err := counter.Count()
-	differenceOverflows := (n-old < n) != (old > 0)
-	if err != nil || differenceOverflows {
-		dst = appendRemoval(dst, hash, newCounterField(name))
-		old = 0
-	}
-	return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: newCounterField(name), Delta: n - old})
+// Set returns the mutation that sets a field to value.
+func Set(name string, value []byte) crdt.Mutation {
+	return crdt.Mutation{Kind: crdt.MapKind, Field: crdt.Field{Name: name, Kind: crdt.ScalarKind}, Value: value}
 }
 
-// AppendDelete appends the mutations that delete a field of hash.
+// Delete returns the mutation that deletes a field.
+func Delete(name string) crdt.Mutation {
+	return crdt.Mutation{Kind: crdt.MapKind, Field: crdt.Field{Name: name, Kind: crdt.ScalarKind}, Remove: true}
+}
+
+// AppendSet appends the result of Set. It exists for version 0.7.0 of contrib/resp.
+func AppendSet(dst []crdt.Mutation, _ crdt.State, name string, value []byte) []crdt.Mutation {
+	return append(dst, Set(name, value))
+}
+
+// AppendDelete appends the result of Delete if hash has the field. It exists for version 0.7.0 of contrib/resp.
 func AppendDelete(dst []crdt.Mutation, hash crdt.State, name string) []crdt.Mutation {
-	dst = appendRemoval(dst, hash, newCounterField(name))
-	return appendRemoval(dst, hash, newRegisterField(name))
-}
-
-func appendRemoval(dst []crdt.Mutation, hash crdt.State, f crdt.Field) []crdt.Mutation {
-	if _, ok := hash.Field(f); !ok {
+	if !HasField(hash, name) {
 		return dst
 	}
-	return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: f, Remove: true})
+	return append(dst, Delete(name))
 }
 
 // Encode returns the value to put at a key so that it holds a hash with the given fields, of which there must be at
@@ -93,7 +88,7 @@ func appendRemoval(dst []crdt.Mutation, hash crdt.State, f crdt.Field) []crdt.Mu
 func Encode(fields map[string]string) ([]byte, error) {
 	mutations := make([]crdt.Mutation, 0, len(fields))
 	for name, value := range fields {
-		mutations = AppendSet(mutations, crdt.State{}, name, []byte(value))
+		mutations = append(mutations, Set(name, []byte(value)))
 	}
 	hash, err := crdt.State{}.ApplyToFields(mutations, vclock.Dot{Actor: vclock.StrongActor, Stamp: 1})
 	if err != nil {
