@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -125,6 +126,11 @@ func (db *DB) mutate(ctx context.Context, w *coord.Write, level Consistency) (wr
 		return written, err
 	}
 	defer db.life.Calls.Leave()
+	if m.Field.Kind == crdt.ScalarKind {
+		if err := db.enableStrongCalls(ctx); err != nil {
+			return written, err
+		}
+	}
 	watch := db.startStopwatch(callMutate, level)
 	w.Op = coord.OpUpdate
 	w.Level = coord.Level(level)
@@ -324,6 +330,9 @@ func (s Set) askContainsOrFetchSet(ctx context.Context, element string, opts []G
 // have the same name. A field is created by its first change, and a set disappears with its last element.
 // Removing the last field deletes the map's key, unless the key has an expiry.
 //
+// A counter and a register of the same name are separate fields too. [Map.Get], [Map.Put], [Map.Delete] and [Map.All]
+// instead give each name one value, as in a Redis hash. Use them for a map that Redis clients share.
+//
 // A Map is a cheap handle and caches no data. Each change to a field reads and rewrites the whole map; see
 // [Set.Update].
 type Map struct{ at crdtLocation }
@@ -332,12 +341,18 @@ type Map struct{ at crdtLocation }
 func (db *DB) Map(key string) Map { return crdtFactory{db}.Map(key) }
 
 // Counter returns the map's counter with the given name. Field names have at most crdt.MaxNameBytes (4 KiB).
+//
+// A register of that name is a separate field, and hides the counter from [Map.Get] and Redis. To set a count, use
+// [Map.Put].
 func (m Map) Counter(name string) Counter { return Counter{m.at.withField(name, crdt.CounterKind)} }
 
 // Set returns the map's set with the given name.
 func (m Map) Set(name string) Set { return Set{m.at.withField(name, crdt.SetKind)} }
 
 // Register returns the map's register with the given name.
+//
+// A counter of that name, in which Redis stores an integer, is a separate field that the register neither reads nor
+// replaces. [Map.Get] and [Map.Put] cover both.
 func (m Map) Register(name string) Register { return Register{m.at.withField(name, crdt.RegisterKind)} }
 
 // Remove removes a field from the map. Set elements and register values written concurrently survive.
@@ -365,13 +380,15 @@ type Register struct{ at crdtLocation }
 
 // Put replaces the register's values, except for those written concurrently. It uses the consistency level in opts,
 // or Options.Write by default. It returns the same errors as [Set.Update], and is safe to retry.
+//
+// Put leaves a counter of the same name in place; [Map.Put] replaces that too.
 func (r Register) Put(ctx context.Context, value []byte, opts ...ChangeOption) error {
 	return applyMutation(ctx, r.at, crdt.Mutation{Value: value}, opts)
 }
 
 // Value returns the register's value with the latest timestamp. It reads at the consistency level in opts, or at
 // Options.Read by default. It returns ErrNotFound if the register is empty, and ErrWrongType if the key does not
-// hold a map.
+// hold a map. It does not see a counter of the same name; [Map.Get] does.
 func (r Register) Value(ctx context.Context, opts ...GetOption) ([]byte, error) {
 	all, err := r.Values(ctx, opts...)
 	switch {
@@ -387,7 +404,12 @@ func (r Register) Value(ctx context.Context, opts ...GetOption) ([]byte, error) 
 // them.
 func (r Register) Values(ctx context.Context, opts ...GetOption) ([][]byte, error) {
 	state, err := r.at.readState(ctx, opts)
-	return state.Values(), err
+	values := state.Values()
+	for i := range values {
+		// Copy the value, or it would keep the whole map in memory.
+		values[i] = bytes.Clone(values[i])
+	}
+	return values, err
 }
 
 // A crdtLocation identifies a counter, set, map or register by its key and, inside a map, its field.
@@ -478,12 +500,13 @@ func (m Map) Sets(ctx context.Context, opts ...GetOption) (map[string][]string, 
 	return readFieldsOfKind(ctx, m, crdt.SetKind, opts, func(s crdt.State) ([]string, error) { return s.Elements(), nil })
 }
 
-// Registers returns the newest value of each register in the map, by name.
+// Registers returns the newest value of each register in the map, by name. [Map.All] includes the counters.
 func (m Map) Registers(ctx context.Context, opts ...GetOption) (map[string][]byte, error) {
-	return readFieldsOfKind(ctx, m, crdt.RegisterKind, opts, func(s crdt.State) ([]byte, error) { return s.Values()[0], nil })
+	return readFieldsOfKind(ctx, m, crdt.RegisterKind, opts, func(s crdt.State) ([]byte, error) { return bytes.Clone(s.Values()[0]), nil })
 }
 
-// RemoveCounter removes the named counter. See [Map.Remove].
+// RemoveCounter removes the named counter, but not a register of that name; [Map.Delete] removes both. See
+// [Map.Remove].
 func (m Map) RemoveCounter(ctx context.Context, name string, opts ...ChangeOption) error {
 	return m.Remove(ctx, crdt.Field{Name: name, Kind: crdt.CounterKind}, opts...)
 }
@@ -493,7 +516,8 @@ func (m Map) RemoveSet(ctx context.Context, name string, opts ...ChangeOption) e
 	return m.Remove(ctx, crdt.Field{Name: name, Kind: crdt.SetKind}, opts...)
 }
 
-// RemoveRegister removes the named register. See [Map.Remove].
+// RemoveRegister removes the named register, but not a counter of that name; [Map.Delete] removes both. See
+// [Map.Remove].
 func (m Map) RemoveRegister(ctx context.Context, name string, opts ...ChangeOption) error {
 	return m.Remove(ctx, crdt.Field{Name: name, Kind: crdt.RegisterKind}, opts...)
 }

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -121,6 +122,9 @@ func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutatio
 	t.addSession(&q)
 	return t.runBundledIfPossible(&q, func(r *route) error {
 		err := t.sendAndReceive(r, &q, p)
+		if m.Field.Kind == crdt.ScalarKind && isUndecodedMutation(err) {
+			return fmt.Errorf("%w: the version of node %s lacks Map.Put and Map.Delete; upgrade it", errs.NotReady, r.Node)
+		}
 		if isUnknownMutationFormat(err) {
 			return mutationUnsupportedError(r.Node)
 		}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"example.com/kvstore"
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/wire"
@@ -105,4 +106,13 @@ func checkSupportsUpgrade(s *kvstore.Status) error {
 			errs.NotReady, s.NodeID)
 	}
 	return nil
+}
+
+// isUndecodedMutation reports whether a node has failed to decode a mutation. The client sends only valid mutations,
+// so that node must be too old.
+func isUndecodedMutation(err error) bool {
+	if !errors.Is(err, errs.Invalid) {
+		return false
+	}
+	return strings.Contains(err.Error(), crdt.ErrMalformed.Error()) || strings.Contains(err.Error(), crdt.ErrKind.Error())
 }

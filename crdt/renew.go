@@ -124,7 +124,7 @@ func replaceItemDot[T dottedItem[T]](r *mutationDotReplacer, items []T, fallBack
 		return isOld
 	})
 	r.found = r.found || i >= 0
-	if i < 0 && fallBackToLaterItem {
+	if i < 0 && fallBackToLaterItem && len(r.old) > 0 {
 		first := r.old[0]
 		i = slices.IndexFunc(items, func(it T) bool { return it.itemDot().Actor == first.Actor && first.Less(it.itemDot()) })
 	}

@@ -60,6 +60,8 @@ func (m recordingMutator) MutateAndGet(
 func (m recordingMutator) record(
 	ctx context.Context, key string, change crdt.Mutation, call func(context.Context, kvstore.KV) error,
 ) error {
+	// The caller may reuse its buffer before Check compares the value.
+	change.Value = slices.Clone(change.Value)
 	op := m.r.newOp(ctx, check.Put, key, kvstore.Call{})
 	err := m.r.runOp(ctx, &op, call)
 	c := m.r.c

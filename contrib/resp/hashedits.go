@@ -1,22 +1,24 @@
 package resp
 
 import (
+	"bytes"
 	"maps"
 	"slices"
 	"time"
 
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/redishash"
 )
 
 // hashEdits records the fields that an atomic update has set or deleted. It is immutable.
 type hashEdits struct {
 	fields *editLayer[fieldEdit]
-	// size is the number of fields after the edits.
-	size int
-	// hasSets is set if the underlying CRDT map has entries that are sets. Redis clients do not see these entries
-	// as hash fields, but deleting the last hash field must not delete them.
-	hasSets bool
+	// growth is the net change in the number of fields.
+	growth int
+	// entries is the number of entries in the underlying CRDT map after the edits. It includes entries that are sets.
+	// Redis clients do not see those as hash fields, but deleting the last hash field must not delete them.
+	entries int
 }
 
 // A fieldEdit is the latest change of one field.
@@ -73,9 +75,9 @@ func (v *value) fieldNames() []string {
 
 func (v *value) hashSize() int {
 	if v.hashEdits == nil {
-		return len(v.fieldNames())
+		return v.state.ScalarLen()
 	}
-	return v.hashEdits.size
+	return v.state.ScalarLen() + v.hashEdits.growth
 }
 
 // setField sets a field to text, or deletes it if text is nil. The value must have passed checkHash, and text must not
@@ -90,13 +92,21 @@ func (p *pendingValue) setField(name string, text []byte) error {
 		}
 	}
 	edits := *p.hashEdits
-	if p.hasField(name) {
-		edits.size--
+	earlier, edited := edits.fields.find(name)
+	replacedEntries := 0
+	if !edited {
+		replacedEntries = redishash.EntryCount(p.state, name)
+	} else if earlier.text != nil {
+		replacedEntries = 1
+	}
+	if replacedEntries > 0 {
+		edits.growth--
+		edits.entries -= replacedEntries
 	}
 	if text != nil {
-		edits.size++
+		edits.growth++
+		edits.entries++
 	}
-	earlier, _ := edits.fields.find(name)
 	_, isCount := crdt.ParseCount(text)
 	edits.fields = edits.fields.with(map[string]fieldEdit{name: {text, earlier.dropsCounter || !isCount}})
 	p.hashEdits = &edits
@@ -121,27 +131,48 @@ func (p *pendingValue) beginHashEdits() error {
 		}
 		p.put(empty, time.Time{})
 	}
-	isSet := func(f crdt.Field) bool { return f.Kind == crdt.SetKind }
-	size := p.hashSize()
-	p.hashEdits = &hashEdits{size: size, hasSets: size < p.state.Len() && slices.ContainsFunc(p.state.Fields(), isSet)}
+	p.hashEdits = &hashEdits{entries: p.state.Len()}
 	return nil
+}
+
+// mutations returns all edits as mutations of the map.
+func (e *hashEdits) mutations() []crdt.Mutation {
+	edits := e.fields.all()
+	mutations := make([]crdt.Mutation, 0, len(edits))
+	for name, edit := range edits {
+		_, isCount := crdt.ParseCount(edit.text)
+		if edit.text == nil || (isCount && edit.dropsCounter) {
+			mutations = append(mutations, redishash.Delete(name))
+		}
+		if edit.text != nil {
+			mutations = append(mutations, redishash.Set(name, edit.text))
+		}
+	}
+	return mutations
+}
+
+// buildMapChange returns the hash edits for the node to apply, which saves encoding the map twice. It returns nil if
+// there are none, if they are for another map than the stored one, or if the result might be too large.
+func (p *pendingValue) buildMapChange(stored []byte, maxValueBytes int) *bridge.MapChange {
+	if p.hashEdits == nil || (p.state.Len() > 0 && !bytes.Equal(p.Value, stored)) {
+		return nil
+	}
+	mutations := p.hashEdits.mutations()
+	// Besides the new fields, the map may have to store the key's whole version and the ID of this write.
+	maxBytes := len(p.Value) + entryBytes*(len(p.seen.V)+2)
+	for i := range mutations {
+		maxBytes += len(mutations[i].Field.Name) + len(mutations[i].Value) + 2*entryBytes
+	}
+	if maxBytes > maxValueBytes {
+		return nil
+	}
+	return &bridge.MapChange{Map: p.state.See(p.seen), Mutations: mutations}
 }
 
 // encodeHash returns the encoded map with all edits applied.
 func (p *pendingValue) encodeHash() ([]byte, error) {
-	var mutations []crdt.Mutation
-	for name, edit := range p.hashEdits.fields.all() {
-		before := p.state
-		if edit.dropsCounter {
-			mutations = redishash.AppendDelete(mutations, before, name)
-			before = crdt.State{}
-		}
-		if edit.text != nil {
-			mutations = redishash.AppendSet(mutations, before, name, edit.text)
-		}
-	}
 	state := p.state.See(p.seen)
-	state, err := state.ApplyToFields(mutations, temporaryDot(state))
+	state, err := state.ApplyToFields(p.hashEdits.mutations(), temporaryDot(state))
 	if err != nil {
 		return nil, errorf("%v", err)
 	}

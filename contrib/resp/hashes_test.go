@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -87,6 +88,75 @@ func TestHashesAnswerAsInRedis(t *testing.T) {
 	t.Run("a node that keeps siblings", func(t *testing.T) {
 		compare(t, 4, "3", listen(t, openNode(t, kvstore.Options{Conflicts: kvstore.KeepSiblings}), nil))
 	})
+}
+
+// TestMapCallsAnswerAsInRedis sends random commands to Redis. kvstore gets each as a call of Map, if there is one.
+func TestMapCallsAnswerAsInRedis(t *testing.T) {
+	ctx := t.Context()
+	theirs := startRedis(t)
+	s := single(t, nil)
+	ours := dial(t, s.Addr())
+	hash := s.db.Map("h")
+	random := rand.New(rand.NewPCG(5, 0))
+	for range 4000 {
+		words := randomHashCommand(random)
+		line := strings.Trim(fmt.Sprintf("%+q", words), "[]")
+		want := theirs.do(line)
+		var err error
+		switch words[0] {
+		case "HSET":
+			for pair := range slices.Chunk(words[2:], 2) {
+				err = hash.Put(ctx, pair[0], []byte(pair[1]))
+			}
+		case "HDEL":
+			for _, name := range words[2:] {
+				err = hash.Delete(ctx, name)
+			}
+		case "HGET":
+			var value []byte
+			value, err = hash.Get(ctx, words[2])
+			if err == nil {
+				require.Equal(t, want, "$"+string(value), line)
+			} else if errors.Is(err, kvstore.ErrNotFound) {
+				require.Equal(t, theirs.do("GET absent"), want, line)
+				continue
+			}
+		case "HGETALL":
+			var fields map[string][]byte
+			if fields, err = hash.All(ctx); err != nil {
+				break
+			}
+			require.Equal(t, theirs.do("HLEN h"), fmt.Sprint(":", len(fields)))
+			for name, value := range fields {
+				require.Equal(t, theirs.do(fmt.Sprintf("HGET h %+q", name)), "$"+string(value))
+			}
+		case "EXPIREAT":
+			// Undo the expiry, because Go keeps that of an emptied map and Redis does not.
+			theirs.do("PERSIST h")
+			continue
+		default:
+			require.ElementsMatch(t, strings.Fields(want), strings.Fields(ours.do(line)), line)
+			continue
+		}
+		if strings.HasPrefix(want, "-WRONGTYPE") {
+			require.ErrorIs(t, err, kvstore.ErrWrongType, line)
+		} else {
+			require.NoError(t, err, line)
+		}
+	}
+}
+
+func TestHashCommandsAllocateNothingPerField(t *testing.T) {
+	w := dial(t, single(t, nil).Addr())
+	allocations := func(fields int) float64 {
+		w.do("HSET h " + strings.Join(numbered("field%d text", fields), " "))
+		return testing.AllocsPerRun(10, func() {
+			replies := []string{w.do("HSET h a x"), w.do("HINCRBY h b 1"), w.do("HGET h a"), w.do("HDEL h a b"), w.do("HLEN h")}
+			require.Equal(t, []string{":1", ":1", "$x", ":2", fmt.Sprint(":", fields)}, replies)
+		})
+	}
+	few := allocations(10)
+	require.Less(t, allocations(2000), few+1000)
 }
 
 func TestHashIsTheMapOfTheNode(t *testing.T) {

@@ -194,6 +194,7 @@ func (u *atomicUpdate) decodeAndEdit(it kvstore.Item) ([]byte, error) {
 	pending := pendingValue{value: valueOf(it), key: u.key, hasKey: true, now: server.db.Time()}
 	pending.seen = it.Version.Clock().Past.Join(pending.state.Context())
 	u.editErr = u.edit(&pending)
+	u.step.MapChange = nil
 	switch {
 	case u.editErr != nil || !pending.changed:
 		return nil, errUnchanged
@@ -203,6 +204,10 @@ func (u *atomicUpdate) decodeAndEdit(it kvstore.Item) ([]byte, error) {
 		return nil, kvstore.DeleteKey
 	}
 	u.step.Expires = server.clampExpiry(pending.Expires)
+	u.step.MapChange = pending.buildMapChange(it.Value, server.node.MaxValueBytes())
+	if u.step.MapChange != nil {
+		return nil, nil
+	}
 	return pending.bytesToStore()
 }
 

@@ -29,7 +29,7 @@ func valueOf(it kvstore.Item) value {
 	v := value{Item: it, keyVersion: it.Version}
 	if crdt.Encoded(it.Value) {
 		// A malformed encoding is treated as a string.
-		v.state, _ = crdt.Decode(it.Value)
+		v.state, _ = crdt.DecodeNoCopy(it.Value)
 	}
 	// If a SET raced with a CRDT mutation or an EXPIRE, the key has several siblings. Show the SET's value, as if
 	// the SET had come last. Otherwise an acknowledged SET would be lost.
@@ -51,7 +51,7 @@ func (v *value) exists() bool {
 	case !v.Found():
 		return false
 	case v.hashEdits != nil:
-		return v.hashEdits.size > 0 || v.hashEdits.hasSets
+		return v.hashEdits.entries > 0
 	case v.state.Kind() == crdt.MapKind:
 		return v.state.Len() > 0
 	}

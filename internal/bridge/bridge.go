@@ -64,6 +64,7 @@ type (
 	View         = cluster.View
 	Step         = coord.Step
 	SetChange    = coord.SetChange
+	MapChange    = coord.MapChange
 	Budget       = room.Budget
 	Claim        = room.Claim
 	PauseWatch   = pause.Watch

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/redishash"
 )
 
 // A CRDTChange is one call that changed a counter, a set or a map.
@@ -41,7 +42,8 @@ func (c CRDTChange) String() string {
 // once. A set or register must reflect its last change. Violations have the rule ID "K9".
 //
 // CRDTViolations skips removed map fields and the keys for which deleted(key) is true. The callback must return true
-// for keys that were deleted, overwritten or expired.
+// for keys that were deleted, overwritten or expired. It also skips a name that was changed both by Map.Put or
+// Map.Delete and as a counter or register.
 func CRDTViolations(changes []CRDTChange, final map[string]crdt.State, deleted func(key string) bool) []Violation {
 	type keyAndField struct {
 		key   string
@@ -58,9 +60,17 @@ func CRDTViolations(changes []CRDTChange, final map[string]crdt.State, deleted f
 		places[p] = append(places[p], c)
 		removed[p] = removed[p] || c.Mutation.Remove
 	}
+	isChanged := func(p keyAndField, kind crdt.Kind) bool {
+		p.field.Kind = kind
+		return places[p] != nil
+	}
 	var violations []Violation
 	for _, p := range order {
 		if removed[p] || deleted(p.key) {
+			continue
+		}
+		isMixed := isChanged(p, crdt.ScalarKind) && (isChanged(p, crdt.CounterKind) || isChanged(p, crdt.RegisterKind))
+		if isMixed && p.field.Kind != crdt.SetKind {
 			continue
 		}
 		s := final[p.key]
@@ -76,7 +86,9 @@ func CRDTViolations(changes []CRDTChange, final map[string]crdt.State, deleted f
 		case crdt.SetKind:
 			why = checkSet(places[p], s)
 		case crdt.RegisterKind:
-			why = checkRegister(places[p], s)
+			why = checkRegister(places[p], s.Values())
+		case crdt.ScalarKind:
+			why = checkScalar(places[p], final[p.key], p.field.Name)
 		}
 		if why != "" {
 			violations = append(violations, Violation{"K9", Op{Key: p.key}, why})
@@ -166,8 +178,8 @@ func definitelyHappenedLast(changes []CRDTChange, isCandidate, isCompeting func(
 }
 
 // checkRegister returns why the changes cannot have produced the register's values, or "" if they can.
-func checkRegister(changes []CRDTChange, s crdt.State) (violation string) {
-	for _, v := range s.Values() {
+func checkRegister(changes []CRDTChange, values [][]byte) (violation string) {
+	for _, v := range values {
 		if !slices.ContainsFunc(changes, func(c CRDTChange) bool { return c.Outcome != NotApplied && bytes.Equal(c.Mutation.Value, v) }) {
 			return fmt.Sprintf("%s was never put", abbreviateValue(v))
 		}
@@ -175,9 +187,21 @@ func checkRegister(changes []CRDTChange, s crdt.State) (violation string) {
 	for i := range changes {
 		c := &changes[i]
 		if definitelyHappenedLast(changes, func(x *CRDTChange) bool { return x == c }, func(x *CRDTChange) bool { return x != c }) &&
-			!slices.ContainsFunc(s.Values(), func(v []byte) bool { return bytes.Equal(v, c.Mutation.Value) }) {
+			!slices.ContainsFunc(values, func(v []byte) bool { return bytes.Equal(v, c.Mutation.Value) }) {
 			return fmt.Sprintf("%s was put last, and is not there", abbreviateValue(c.Mutation.Value))
 		}
 	}
 	return ""
+}
+
+// checkScalar is like checkRegister, for a field of hash that was set by Map.Put.
+func checkScalar(changes []CRDTChange, hash crdt.State, name string) (violation string) {
+	value, err := redishash.FieldValue(hash, name)
+	switch {
+	case err != nil:
+		return err.Error()
+	case value == nil:
+		return checkRegister(changes, nil)
+	}
+	return checkRegister(changes, [][]byte{value})
 }

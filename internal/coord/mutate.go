@@ -44,6 +44,11 @@ func (c *Coordinator) Mutate(ctx context.Context, w *Write) (result replica.Reco
 func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (result replica.Record, err error) {
 	w.Level = c.levelForSession(session.FromContext(ctx), w.Key, w.Level)
 	proposes := c.writePathOf(w) == ballotPath
+	if !proposes && w.Mutation.Field.Kind == crdt.ScalarKind {
+		// Concurrent assignments to a counter would add up, so they need Paxos, which the caller has enabled.
+		w.Level = Quorum
+		proposes = true
+	}
 	// A mutation must build on every write that the caller has seen. The caller may have seen a write that only a
 	// minority holds, through its session or by reading at a consistency level such as All. Paxos could miss that
 	// write, so read the key first and let read repair copy the write to a majority.
@@ -213,7 +218,7 @@ func (c *Coordinator) buildMutationRecord(
 // count as seen, whether or not their writes were applied.
 func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included bool, err error) {
 	for _, s := range alive {
-		state, _ := crdt.Decode(s.Value) // A value that is not a CRDT has an empty context.
+		state, _ := crdt.DecodeNoCopy(s.Value) // A value that is not a CRDT has an empty context.
 		switch seen := state.Context(); {
 		case !seen.Contains(attempt):
 		case seen.Floor.Less(attempt):
@@ -323,6 +328,10 @@ func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.His
 		if n, ok := crdt.ParseCount(alive[0].Value); ok {
 			return convertNumberToCounterAndApply(dst, w, n, seen, issue)
 		}
+	}
+	if len(alive) == 1 && len(alive[0].Value) == 0 && w.Mutation.Field.Kind == crdt.ScalarKind {
+		// As for Redis's HSET, an empty string is a value of another type.
+		return vclock.Sibling{}, errs.FromCRDTError(w.Key, crdt.ErrMalformed)
 	}
 	before, err := siblings.MergeCRDTs(alive)
 	if err != nil {

@@ -58,7 +58,7 @@ func (c *strongMutation) replacePlaceholderDots(prepared *paxos.PrepareResult, a
 	if !crdt.Encoded(value) || (len(alive) == 1 && bytes.Equal(value, alive[0].Value)) {
 		return value
 	}
-	state, err := crdt.Decode(value)
+	state, err := crdt.DecodeNoCopy(value)
 	newest := state.Context().Max()
 	if err != nil || !newest.Strong() {
 		return value
@@ -89,11 +89,42 @@ func (c *strongMutation) applySetChange(prepared *paxos.PrepareResult, change *S
 	return *memory, err
 }
 
+// applyMapChange is like applySetChange, for a map.
+func (c *strongMutation) applyMapChange(prepared *paxos.PrepareResult, change *MapChange) (value []byte, err error) {
+	c.Mutation = combineAssignments(change.Mutations)
+	state := change.Map.See(prepared.History)
+	state, err = state.ApplyToFields(change.Mutations, c.issueWriteID(prepared, state.Context().Max().Stamp))
+	if err != nil {
+		return nil, err
+	}
+	memory := c.value.bufferForSize(totalValueBytes(prepared.Siblings))
+	*memory = state.Append((*memory)[:0])
+	return *memory, nil
+}
+
+// combineAssignments describes the fields that a MapChange sets as one argument for crdt.State.Renew, in the form
+// that crdt.State.AddedByBallots uses. It returns nil if the mutations only delete fields.
+func combineAssignments(mutations []crdt.Mutation) (combined *crdt.Mutation) {
+	for i := range mutations {
+		m := &mutations[i]
+		if m.Remove {
+			continue
+		}
+		if combined == nil {
+			combined = &crdt.Mutation{Kind: crdt.MapKind}
+		}
+		if _, isCount := crdt.ParseCount(m.Value); isCount {
+			combined.Add = append(combined.Add, m.Field.Name)
+		}
+	}
+	return combined
+}
+
 // mergedCausalContext merges the causal contexts of all values that are counters, sets or maps, even if their kinds
 // differ.
 func mergedCausalContext(alive []vclock.Sibling) (seen vclock.History) {
 	for _, s := range alive {
-		state, _ := crdt.Decode(s.Value) // The error is ignored: a value that is not a CRDT adds nothing.
+		state, _ := crdt.DecodeNoCopy(s.Value) // The error is ignored: a value that is not a CRDT adds nothing.
 		seen = seen.Join(state.Context())
 	}
 	return seen

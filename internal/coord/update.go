@@ -209,15 +209,18 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 		return strongCallIntent{write: &deletion}, nil
 	}
 	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiryUnixMillis(&u.write.Options)}
+	var err error
 	switch step := u.write.Step; {
-	case step != nil && step.SetChange != nil:
-		var err error
+	case step == nil:
+	case step.SetChange != nil:
 		value.Value, err = u.added.applySetChange(prepared, step.SetChange)
-		if err != nil {
-			return strongCallIntent{}, u.failure.ErrorWithCause(errs.FromCRDTError(u.write.Key, err))
-		}
-	case step != nil:
+	case step.MapChange != nil:
+		value.Value, err = u.added.applyMapChange(prepared, step.MapChange)
+	default:
 		value.Value = u.added.replacePlaceholderDots(prepared, alive, value.Value)
+	}
+	if err != nil {
+		return strongCallIntent{}, u.failure.ErrorWithCause(errs.FromCRDTError(u.write.Key, err))
 	}
 	causal := needsCausalMerge(prepared.Set, alive, value.Value)
 	return strongCallIntent{write: &paxos.ProposedValue{Sibling: value, Causal: causal}}, nil
@@ -268,6 +271,8 @@ type Step struct {
 	// SetChange lets the Update function describe its result as a mutation of a CRDT set. If it is not nil, the
 	// value that the function returned is ignored.
 	SetChange *SetChange
+	// MapChange is like SetChange, for a map.
+	MapChange *MapChange
 }
 
 // A SetChange is a Redis command's mutation of a CRDT set, which can be applied without decoding the set. The Set
@@ -278,6 +283,13 @@ type Step struct {
 type SetChange struct {
 	Set      crdt.EncodedSet
 	Mutation crdt.Mutation
+}
+
+// A MapChange holds the mutations with which Redis commands set or delete fields of a hash. All have the field kind
+// crdt.ScalarKind. The Update function must have made the same checks as for a SetChange.
+type MapChange struct {
+	Map       crdt.State
+	Mutations []crdt.Mutation
 }
 
 // ErrNoBallot means that an Update for a Redis command or script cannot use Paxos. Either its consistency level is

@@ -15,7 +15,7 @@ import (
 
 // IsEmptyCollection reports whether s is a set without elements or a map without fields.
 func IsEmptyCollection(s crdt.State) bool {
-	return s.Kind() != crdt.CounterKind && len(s.Elements()) == 0 && len(s.Fields()) == 0
+	return s.Kind() != crdt.CounterKind && s.Len() == 0
 }
 
 // IsTombstoneOfEmptiedCollection reports whether s is a tombstone that was written because a set or map became empty.

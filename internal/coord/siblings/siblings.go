@@ -143,7 +143,7 @@ func findCRDTMergeResult(set vclock.Set) crdtMergeResult {
 	}
 	shown := paxos.ToClientSibling(set.Siblings[strong])
 	// If the value is not a CRDT, decoding fails and leaves state empty, so includesSibling always returns false.
-	state, _ := crdt.Decode(shown.Value)
+	state, _ := crdt.DecodeNoCopy(shown.Value)
 	return crdtMergeResult{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
 }
 
@@ -207,13 +207,13 @@ func ExpiryMillisOfRecord(r *replica.Record) int64 {
 }
 
 // MergeCRDTs merges values that are counters, sets or maps. It skips zero-length values. An Update of a missing key
-// stores such a value if its function returns its input unchanged.
+// stores such a value if its function returns its input unchanged. The result may alias the values.
 func MergeCRDTs(values []vclock.Sibling) (all crdt.State, err error) {
 	for i := range values {
 		if len(values[i].Value) == 0 {
 			continue
 		}
-		s, err := crdt.Decode(values[i].Value)
+		s, err := crdt.DecodeNoCopy(values[i].Value)
 		if err == nil {
 			s, err = all.MergeSibling(s)
 		}

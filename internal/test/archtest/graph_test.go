@@ -136,7 +136,7 @@ var graph = map[string]edges{
 
 	// The root wires the above.
 	".": {imports: part("internal/base/cursor", "internal/base/filename", "internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
-		"internal/erase", "internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
+		"internal/erase", "internal/redishash", "internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},
@@ -157,7 +157,7 @@ var graph = map[string]edges{
 
 	// Tests of the project itself.
 	"deploy/test":                  {tests: []string{"go.yaml.in/yaml/v3"}},
-	"internal/check":               {imports: []string{"vclock", "crdt", "internal/base/group"}, modules: []string{porcupine}},
+	"internal/check":               {imports: []string{"vclock", "crdt", "internal/base/group", "internal/redishash"}, modules: []string{porcupine}},
 	"internal/test/archtest":       {},
 	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/bridge", "internal/test/nodetest/probe", "internal/base/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
 	"internal/test/advicetest":     {tests: []string{".", "backup", "internal/base/older", "internal/bridge", "internal/store", "internal/test/nodetest/probe", "internal/wording", "kvtest", "lsm/vfs", "ring", "topology", "transport"}},

@@ -60,13 +60,13 @@ func SplitGroupKey[T ~string](key string) (group *T, name T) {
 	return nil, T(key)
 }
 
-// DecodeCRDT decodes a value that is a counter, set or map.
+// DecodeCRDT decodes a value that is a counter, set or map. The result may alias value.
 func DecodeCRDT(value []byte) (crdt.State, bool) {
 	if !crdt.Encoded(value) {
 		// Return early to avoid building a decoding error for every plain value.
 		return crdt.State{}, false
 	}
-	s, err := crdt.Decode(value)
+	s, err := crdt.DecodeNoCopy(value)
 	return s, err == nil
 }
 
