@@ -57,6 +57,34 @@ func (v *Values[T]) GetItem(ctx context.Context, key string, opts ...kvstore.Get
 	return v.decode(it)
 }
 
+// GetMany reads several keys like [kvstore.DB.GetMany], and returns their values by key. It leaves out absent keys.
+//
+// If some keys cannot be read or decoded, GetMany returns the other values together with a *[kvstore.BatchError] that
+// lists those keys.
+func (v *Values[T]) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) (map[string]T, error) {
+	items, err := v.kv.GetMany(ctx, keys, opts...)
+	failed := make([]error, len(keys))
+	if partial, ok := errors.AsType[*kvstore.BatchError](err); ok {
+		for _, f := range partial.Failed {
+			failed[f.Index] = f.Err
+		}
+	} else if err != nil {
+		return nil, err
+	}
+	values := make(map[string]T, len(items))
+	for i, raw := range items {
+		if failed[i] != nil || !raw.Found() {
+			continue
+		}
+		it, err := v.decode(raw)
+		if err == nil {
+			values[keys[i]] = it.Value
+		}
+		failed[i] = err
+	}
+	return values, kvstore.NewBatchError(keys, failed, true)
+}
+
 // Put stores value under key. It returns kvstore.ErrInvalid if the value cannot be encoded.
 func (v *Values[T]) Put(ctx context.Context, key string, value T, opts ...kvstore.PutOption) (kvstore.Version, error) {
 	b, err := v.encode(key, value)
@@ -75,12 +103,24 @@ func (v *Values[T]) Delete(ctx context.Context, key string, opts ...kvstore.Dele
 // receives the zero T. As with [kvstore.DB.Update], fn may run several times, each time on a fresh value, and may
 // return kvstore.DeleteKey. The new value expires only if opts say so.
 func (v *Values[T]) Update(ctx context.Context, key string, fn func(*T) error, opts ...kvstore.PutOption) (T, error) {
+	return v.update(ctx, key, v.decode, fn, opts)
+}
+
+// UpdateExisting is like Update, but never creates the key. If the key has no value, it returns kvstore.ErrNotFound
+// instead of calling fn. Pass kvstore.KeepTTL to keep the expiry.
+func (v *Values[T]) UpdateExisting(ctx context.Context, key string, fn func(*T) error, opts ...kvstore.PutOption) (T, error) {
+	return v.update(ctx, key, v.decodeExisting, fn, opts)
+}
+
+func (v *Values[T]) update(
+	ctx context.Context, key string, decodePresent func(kvstore.Item) (Item[T], error), fn func(*T) error, opts []kvstore.PutOption,
+) (T, error) {
 	var none T
 	if fn == nil {
 		return none, fmt.Errorf("%w: Update's function is nil", kvstore.ErrInvalid)
 	}
 	written, err := v.kv.Update(ctx, key, func(present kvstore.Item) ([]byte, error) {
-		it, err := v.decode(present)
+		it, err := decodePresent(present)
 		if err == nil {
 			err = fn(&it.Value)
 		}
@@ -140,6 +180,13 @@ func (v *Values[T]) decode(it kvstore.Item) (Item[T], error) {
 			kvstore.ErrWrongType, reflect.TypeFor[T](), kvstore.QuoteKey(it.Key), err)
 	}
 	return Item[T]{it, value}, nil
+}
+
+func (v *Values[T]) decodeExisting(it kvstore.Item) (Item[T], error) {
+	if !it.Found() {
+		return Item[T]{Item: it}, kvstore.ErrNotFound
+	}
+	return v.decode(it)
 }
 
 // A Codec turns values into bytes and back. It is called from many goroutines.

@@ -4,6 +4,7 @@ import (
 	"math"
 	"strconv"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -26,6 +27,53 @@ func open(t testing.TB, o *kvstore.Options) *kvstore.DB {
 
 func add(item string) func(*cart) error {
 	return func(c *cart) error { c.Items = append(c.Items, item); return nil }
+}
+
+func TestGetMany(t *testing.T) {
+	ctx := t.Context()
+	db := open(t, nil)
+	for key, value := range map[string]string{"zero": "0", "one": "1", "text": "x"} {
+		_, err := db.Put(ctx, key, []byte(value))
+		require.NoError(t, err)
+	}
+	numbers := typed.New[int](db, nil)
+	got, err := numbers.GetMany(ctx, []string{"one", "absent", "zero", "one"})
+	require.NoError(t, err)
+	require.Equal(t, map[string]int{"zero": 0, "one": 1}, got)
+	got, err = numbers.GetMany(ctx, nil)
+	require.NoError(t, err)
+	require.Empty(t, got)
+
+	got, err = numbers.GetMany(ctx, []string{"one", "text", ""})
+	require.Equal(t, map[string]int{"one": 1}, got)
+	var partial *kvstore.BatchError
+	require.ErrorAs(t, err, &partial)
+	require.Len(t, partial.Failed, 2)
+	require.ErrorIs(t, partial.Failed[0].Err, kvstore.ErrWrongType)
+	require.ErrorIs(t, partial.Failed[1].Err, kvstore.ErrInvalid)
+}
+
+func TestUpdateExistingDoesNotReviveAKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		carts := typed.New[cart](open(t, nil), nil)
+		_, err := carts.Put(ctx, "k", cart{}, kvstore.TTL(time.Second))
+		require.NoError(t, err)
+		got, err := carts.UpdateExisting(ctx, "k", add("milk"), kvstore.KeepTTL)
+		require.NoError(t, err)
+		require.Equal(t, []string{"milk"}, got.Items)
+
+		time.Sleep(2 * time.Second)
+		for _, key := range []string{"k", "never written"} {
+			_, err = carts.UpdateExisting(ctx, key, add("tea"), kvstore.KeepTTL)
+			require.ErrorIs(t, err, kvstore.ErrNotFound)
+			require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
+			_, err = carts.Get(ctx, key)
+			require.ErrorIs(t, err, kvstore.ErrNotFound)
+		}
+		_, err = carts.UpdateExisting(ctx, "k", nil)
+		require.ErrorIs(t, err, kvstore.ErrInvalid)
+	})
 }
 
 func TestValues(t *testing.T) {

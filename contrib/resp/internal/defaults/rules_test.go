@@ -84,6 +84,13 @@ func update(o *op, v value) effect {
 	return writes(o.plainValue(text, v), text)
 }
 
+func updateExisting(o *op, v value) effect {
+	if v.kind == absent {
+		return answers(notFound)
+	}
+	return update(o, v)
+}
+
 func touch(o *op, v value) effect {
 	if v.kind == absent {
 		return answers(notFound)
@@ -178,6 +185,8 @@ func addDelta(o *op, v *value) {
 
 func changeElements(o *op, v *value) { v.elements = v.elements.without(o.removed).with(o.added) }
 func assignRegister(o *op, v *value) { v.text = o.text }
+
+func assignCount(o *op, v *value) { v.count, v.counts = crdt.ParseCount([]byte(o.text)) }
 
 // removeField returns a change that removes the map's field of kind k.
 func removeField(k crdt.Kind) func(*op, *value) {

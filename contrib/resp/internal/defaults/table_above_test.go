@@ -40,6 +40,20 @@ var typedCalls = slices.Concat(through(onEither, "Values", []storeCall{
 			return nil
 		}))
 	}},
+	{"UpdateExisting", strongWrite, plain, anyKey, ofNumbers(updateExisting), func(o *op, s store) {
+		delta := o.newDelta()
+		o.told(numbers(s).UpdateExisting(o.ctx, o.key, func(n *int64) error {
+			*n += delta
+			return nil
+		}))
+	}},
+	{"GetMany", plainRead, plain, anyKey, ofNumbers(readText), func(o *op, s store) {
+		values, err := numbers(s).GetMany(o.ctx, []string{o.key})
+		if err == nil && len(values) == 0 {
+			err = kvstore.ErrNotFound
+		}
+		o.told(values[o.key], err)
+	}},
 	{"Scan", scan, plain, groupKey, look, func(o *op, s store) {
 		o.scanned(untyped(typed.New(s, contents{}).Scan(o.ctx, o.group), func(it typed.Item[content]) kvstore.Item { return it.Item }))
 	}},

@@ -193,6 +193,21 @@ var mapCalls = []storeCall{
 		registers, err := s.Map(o.key).Registers(o.ctx)
 		o.told(string(registers[registerField]), err)
 	}},
+	{"Map.Get", plainRead, record, anyKey, reading(record, itsRegister), func(o *op, s store) {
+		text, err := s.Map(o.key).Get(o.ctx, registerField)
+		o.told(string(text), unlessNotFound(err))
+	}},
+	{"Map.All", plainRead, record, anyKey, reading(record, itsCount), func(o *op, s store) {
+		fields, err := s.Map(o.key).All(o.ctx)
+		count, _ := crdt.ParseCount(fields[counterField])
+		o.told(count, err)
+	}},
+	{"Map.Put", strongWrite, record, anyKey, changing(record, assignCount), func(o *op, s store) {
+		o.ended(s.Map(o.key).Put(o.ctx, counterField, o.newValue()))
+	}},
+	{"Map.Delete", strongWrite, record, anyKey, changing(record, removeField(crdt.CounterKind)), func(o *op, s store) {
+		o.ended(s.Map(o.key).Delete(o.ctx, counterField))
+	}},
 	{"Map.Register.Value", plainRead, record, anyKey, reading(record, itsRegister), func(o *op, s store) {
 		text, err := s.Map(o.key).Register(registerField).Value(o.ctx)
 		o.told(string(text), unlessNotFound(err))
