@@ -61,7 +61,7 @@ func (n *Node) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.Batc
 // Scan iterates over the keys. It is not recorded in the history.
 func (n *Node) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	if db := n.DB(); db != nil {
-		return db.Scan(ctx, opts...)
+		return db.Scan(n.c.detachOuterContext(ctx), opts...)
 	}
 	return func(yield func(kvstore.Item, error) bool) { yield(kvstore.Item{}, ErrDown) }
 }
@@ -119,7 +119,7 @@ func (n *Node) sleepClientLatency(op *pendingOp, direction string) {
 // if the node crashes. Events are delayed while the node is frozen, and are not recorded in the history.
 func (n *Node) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	return func(yield func(kvstore.Event, error) bool) {
-		ctx := ctx
+		ctx := n.c.detachOuterContext(ctx)
 		b := n.process.Load()
 		if b == nil {
 			yield(kvstore.Event{}, ErrDown)

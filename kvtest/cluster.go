@@ -32,6 +32,9 @@ type Cluster struct {
 	trace  trace
 	queues linkQueues
 
+	// realStart is the time outside the bubble at which Run was called.
+	realStart time.Time
+
 	clients []*client.Client
 	storms  uint64 // number of Storm calls so far
 	faults  map[string]uint64
@@ -53,10 +56,13 @@ type Cluster struct {
 // The scenario runs in a synctest bubble. It must not wait for anything outside the bubble, including real
 // connections and contexts that are cancelled from outside.
 //
-// Inside the scenario, use c.T instead of t, because c.T belongs to the bubble.
+// Inside the scenario, use c.T instead of t, because c.T belongs to the bubble, and take contexts from
+// c.T.Context. The calls of a Node, and the recorded calls of a Client, also accept t.Context.
 func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	t.Helper()
 	c := &Cluster{Seed: seed, o: o.withDefaults(), faults: map[string]uint64{}}
+	c.realStart = time.Now()
+	registerTestContext(t)
 	c.trace.keep = c.o.keepTrace
 	c.queues.busyUntil = map[string]time.Duration{}
 	defer limitToOneThread()()

@@ -2,6 +2,7 @@
 // by this project's tests, and by the tests of services that embed kvstore.
 //
 //	kvtest.Run(t, seed, nil, func(c *kvtest.Cluster) {
+//		ctx := c.T.Context()
 //		c.Ready()
 //		c.Node(0).Put(ctx, "k", []byte("v"))
 //		c.Partition([]int{0, 1}, []int{2})

@@ -192,7 +192,7 @@ func (r callRecorder) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter
 	if r.node != nil {
 		return r.node.Scan(ctx, opts...)
 	}
-	return r.kv.Scan(ctx, opts...)
+	return r.kv.Scan(r.c.detachOuterContext(ctx), opts...)
 }
 
 // parseCallOptions decodes opts. It ignores errors, because the call itself will reject invalid options.
@@ -232,6 +232,7 @@ func (r callRecorder) newOp(ctx context.Context, kind check.Kind, key string, ca
 // runOp executes a call, and stores its start time, end time and outcome in op.
 func (r callRecorder) runOp(ctx context.Context, op *pendingOp, fn func(context.Context, kvstore.KV) error) (err error) {
 	op.Start = r.c.Now()
+	ctx = r.c.detachOuterContext(ctx)
 	switch {
 	case r.node != nil:
 		err = r.node.callDB(ctx, op, fn)

@@ -51,6 +51,7 @@ const tortureSeeds = 100
 // -seed, unless the program defines these names itself.
 func Seeds(t *testing.T, seedCount int, test func(t *testing.T, seed uint64)) {
 	t.Helper()
+	registerTestContext(t)
 	if *seedFlag != 0 {
 		test(t, *seedFlag)
 		return
@@ -90,5 +91,6 @@ func testedPackage() string {
 func reportStallAndExit(test string, seed uint64, stall time.Duration, stacks []byte) {
 	fmt.Fprintf(os.Stderr, "%s\nkvtest: %s: nothing happened for %v of real time; seed %d; replay: %s\n",
 		stacks, test, stall, seed, replayCommand(test, seed))
+	fmt.Fprintln(os.Stderr, "kvtest: waiting for a context from outside the scenario, such as t.Context(), stops virtual time; use c.T.Context()")
 	os.Exit(2)
 }
