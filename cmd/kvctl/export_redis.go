@@ -21,6 +21,10 @@ type redisExporter struct {
 	batch        []rediscopy.Entry
 	pendingBytes int
 
+	// withHiddenCounters counts the maps in which a register hides a counter, and hiddenExample is the key of one.
+	withHiddenCounters int
+	hiddenExample      string
+
 	exported, refused, locks, withSiblings int
 	refusals                               refusalReport
 }
@@ -32,6 +36,10 @@ func (e *redisExporter) run(ctx context.Context, items iter.Seq2[kvstore.Item, e
 	e.refusals.printSummaries(e.out)
 	if e.locks > 0 {
 		e.out.notef("%d keys of locks are left out, because their holders cannot renew or release them in Redis", e.locks)
+	}
+	if e.withHiddenCounters > 0 {
+		e.out.notef("%d maps, such as %s, have a counter and a register of the same name; Redis gets only the register, which HGETALL shows",
+			e.withHiddenCounters, kvstore.QuoteKey(e.hiddenExample))
 	}
 	if e.withSiblings > 0 {
 		e.out.notef("%d keys have concurrent values (siblings); Redis gets only the value that 'kvctl get' prints", e.withSiblings)
@@ -81,6 +89,10 @@ func (e *redisExporter) add(it kvstore.Item) {
 	if err != nil {
 		e.refuse(&records.Refusal{Key: it.Key, Reason: err.Error()})
 		return
+	}
+	if entry.HidesCounters {
+		e.withHiddenCounters++
+		e.hiddenExample = it.Key
 	}
 	if unmergedSiblings(it) != nil {
 		e.withSiblings++

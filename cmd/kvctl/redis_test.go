@@ -172,6 +172,17 @@ func TestRedisDryRunFindsAllRefusals(t *testing.T) {
 	require.NoError(t, err)
 }
 
+func TestRedisExportOfAHiddenCounter(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	to := startRedis(t)
+	db := listeningNode(t, kvstore.LastWriterWins)
+	require.NoError(t, db.Map("session").Counter("seen").Add(ctx, 1))
+	require.NoError(t, db.Map("session").Register("seen").Put(ctx, []byte("2")))
+	require.Contains(t, runTransfer(t, db, 0, "export", redisURL(to)), `such as "session", have a counter and a register`)
+	require.Equal(t, map[string]string{"seen": "2"}, to.HGetAll(ctx, "session").Val())
+}
+
 func TestRedisExportOfWhatRedisLacks(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

@@ -3,6 +3,7 @@ package rediscopy
 import (
 	"errors"
 	"regexp"
+	"slices"
 	"time"
 
 	"example.com/kvstore"
@@ -16,7 +17,7 @@ var (
 	lockValue = regexp.MustCompile(`^((queue for )?lock [0-9a-f]{32} \d+ \d+|next waiter \d+$)`)
 
 	errGroup    = errors.New("the key is in a group, which Redis does not have; export groups to a file")
-	errNotAHash = errors.New("a Redis hash cannot hold a map with a set, or with two fields of one name")
+	errNotAHash = errors.New("a Redis hash cannot hold a map with a set")
 	errOverflow = errors.New("a count does not fit into 64 bits")
 )
 
@@ -29,6 +30,9 @@ type Entry struct {
 	// command is the SET, SADD or HSET that creates the value, with its arguments.
 	command []any
 	expires time.Time
+
+	// HidesCounters is set for a map that has a counter and a register of one name. The entry has only the register.
+	HidesCounters bool
 }
 
 // NewEntry converts an item, or returns the reason why Redis cannot hold it.
@@ -52,7 +56,10 @@ func NewEntry(it kvstore.Item) (Entry, error) {
 	case crdt.MapKind:
 		names := redishash.FieldNames(state)
 		if len(names) != state.Len() {
-			return Entry{}, errNotAHash
+			if slices.ContainsFunc(state.Fields(), func(f crdt.Field) bool { return f.Kind == crdt.SetKind }) {
+				return Entry{}, errNotAHash
+			}
+			e.HidesCounters = true
 		}
 		e.command = []any{"hset", it.Key}
 		for _, name := range names {
