@@ -1,15 +1,17 @@
 package main
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"net/http"
+	"time"
 
 	"example.com/kvstore"
 )
 
 // handler returns the shop's HTTP API. It omits checks that have nothing to do with the store: anybody may log in
-// under any name and set flags.
+// under any name, edit articles and set flags.
 func (s *shop) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /login/{user}", func(w http.ResponseWriter, r *http.Request) {
@@ -30,6 +32,22 @@ func (s *shop) handler() http.Handler {
 	}))
 	mux.HandleFunc("PUT /names/{name}", s.requireLogin(func(r *http.Request, user string) (any, error) {
 		return "ok", s.claimName(r.Context(), user, r.PathValue("name"))
+	}))
+	mux.HandleFunc("GET /feed", s.requireLogin(func(r *http.Request, user string) (any, error) {
+		return s.feed(r.Context(), user)
+	}))
+	mux.HandleFunc("POST /feed/{text}", s.requireLogin(func(r *http.Request, user string) (any, error) {
+		return "ok", s.addToFeed(r.Context(), user, event{ID: rand.Text(), Time: time.Now(), Text: r.PathValue("text")})
+	}))
+	mux.HandleFunc("GET /articles", s.requireLogin(func(r *http.Request, _ string) (any, error) {
+		return s.articlesIn(r.Context(), r.FormValue("category"))
+	}))
+	mux.HandleFunc("PUT /articles/{id}", s.requireLogin(func(r *http.Request, _ string) (any, error) {
+		a := article{ID: r.PathValue("id"), Category: r.FormValue("category"), Title: r.FormValue("title")}
+		return "ok", s.saveArticle(r.Context(), a)
+	}))
+	mux.HandleFunc("DELETE /articles/{id}", s.requireLogin(func(r *http.Request, _ string) (any, error) {
+		return "ok", s.deleteArticle(r.Context(), r.PathValue("id"))
 	}))
 	for method, on := range map[string]bool{"PUT": true, "DELETE": false} {
 		mux.HandleFunc(method+" /flags/{name}", func(w http.ResponseWriter, r *http.Request) {

@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"slices"
 	"time"
 
 	"example.com/kvstore"
@@ -136,4 +138,96 @@ func (s *shop) nightly(ctx context.Context, day string, job func(context.Context
 	}
 	_, err = s.db.Put(ctx, "jobs/done/"+day, nil, kvstore.TTL(7*24*time.Hour))
 	return err
+}
+
+const feedLength = 20
+
+type event struct {
+	ID   string
+	Time time.Time
+	Text string
+}
+
+func (s *shop) addToFeed(ctx context.Context, user string, e event) error {
+	_, err := typed.New[[]event](s.db, nil).Update(ctx, "feeds/"+user, func(feed *[]event) error {
+		if !slices.ContainsFunc(*feed, func(old event) bool { return old.ID == e.ID }) {
+			*feed = append(*feed, e)
+		}
+		slices.SortFunc(*feed, func(a, b event) int { return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(b.ID, a.ID)) })
+		*feed = (*feed)[:min(len(*feed), feedLength)]
+		return nil
+	})
+	return err
+}
+
+func (s *shop) feed(ctx context.Context, user string) ([]event, error) {
+	newestFirst, err := typed.New[[]event](s.db, nil).Get(ctx, "feeds/"+user)
+	if errors.Is(err, kvstore.ErrNotFound) {
+		return nil, nil
+	}
+	return newestFirst, err
+}
+
+type article struct {
+	ID, Category, Title string
+	Entry               string // the name of its entry in the index of its category
+}
+
+func indexOf(category string) kvstore.Group { return kvstore.Group("categories/" + category) }
+
+func (s *shop) saveArticle(ctx context.Context, a article) error {
+	key := "articles/" + a.ID
+	a.Entry = rand.Text()
+	if _, err := s.db.Put(ctx, indexOf(a.Category).Key(a.Entry), []byte(key)); err != nil {
+		return err
+	}
+	var unused article
+	_, err := typed.New[article](s.db, nil).Update(ctx, key, func(stored *article) error {
+		unused = *stored
+		*stored = a
+		if unused.Entry != "" && unused.Category == a.Category {
+			// Keep the old entry, because a scan in progress may have passed the new one.
+			stored.Entry, unused.Entry = unused.Entry, stored.Entry
+		}
+		return nil
+	})
+	if err != nil || unused.Entry == "" {
+		return err
+	}
+	return s.db.Delete(ctx, indexOf(unused.Category).Key(unused.Entry))
+}
+
+func (s *shop) deleteArticle(ctx context.Context, id string) error {
+	var unused article
+	_, err := typed.New[article](s.db, nil).Update(ctx, "articles/"+id, func(stored *article) error {
+		unused = *stored
+		return kvstore.DeleteKey
+	})
+	if err != nil || unused.Entry == "" {
+		return err
+	}
+	return s.db.Delete(ctx, indexOf(unused.Category).Key(unused.Entry))
+}
+
+func (s *shop) articlesIn(ctx context.Context, category string) (map[string]article, error) {
+	var keys []string
+	for entry, err := range s.db.Scan(ctx, indexOf(category)) {
+		if err != nil {
+			return nil, err
+		}
+		keys = append(keys, string(entry.Value))
+	}
+	byID := map[string]article{}
+	for some := range slices.Chunk(keys, kvstore.MaxBatch) {
+		found, err := typed.New[article](s.db, nil).GetMany(ctx, some)
+		if err != nil {
+			return nil, err
+		}
+		for _, a := range found {
+			if a.Category == category {
+				byID[a.ID] = a
+			}
+		}
+	}
+	return byID, nil
 }
