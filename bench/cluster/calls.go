@@ -10,8 +10,8 @@ import (
 )
 
 // This file contains the "calls" and "redis" suites, which measure the operations that applications typically use.
-// calls_workloads.go defines the workloads, calls_data.go their data, and each other calls_*.go file implements the
-// operations for one system.
+// calls_workloads.go defines the workloads, calls_data.go their data, and calls_hashes.go both for hashes. Each other
+// calls_*.go file implements the operations for one system.
 
 func init() {
 	calls := suite{warm: 75 * time.Millisecond, time: 300 * time.Millisecond, deadline: 10 * time.Second,

@@ -13,6 +13,8 @@ var (
 	swapScript    = redis.NewScript(`if redis.call('get', KEYS[1]) == ARGV[1] then redis.call('set', KEYS[1], ARGV[2]) return 1 end return 0`)
 	releaseScript = redis.NewScript(`if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0`)
 	onceScript    = redis.NewScript(`if redis.call('set', KEYS[2], 1, 'NX', 'EX', 600) then return redis.call('incr', KEYS[1]) end return 0`)
+	cartScript    = redis.NewScript(`if redis.call('set', KEYS[2], 1, 'NX', 'EX', 600) then redis.call('hincrby', KEYS[1], ARGV[1], 1) end
+		return redis.call('pexpire', KEYS[1], ARGV[2])`)
 )
 
 // A plainRedis sends each command to a random server, using clients that are not cluster-aware. A group is stored
@@ -23,7 +25,10 @@ type plainRedis struct {
 	wait bool
 }
 
-var _ service = plainRedis{}
+var (
+	_ service     = plainRedis{}
+	_ hashService = plainRedis{}
+)
 
 func newPlainRedis(c nodeConfig, addrs []string, wait bool) plainRedis {
 	s := plainRedis{wait: wait}
@@ -37,7 +42,7 @@ func newPlainRedis(c nodeConfig, addrs []string, wait bool) plainRedis {
 
 func (s plainRedis) loadScripts(ctx context.Context) (err error) {
 	for _, client := range s.clients {
-		for _, script := range []*redis.Script{swapScript, releaseScript, onceScript} {
+		for _, script := range []*redis.Script{swapScript, releaseScript, onceScript, cartScript} {
 			err = errors.Join(err, script.Load(ctx, client).Err())
 		}
 	}
@@ -135,6 +140,26 @@ func (s plainRedis) putMany(ctx context.Context, keys []string, value []byte) er
 
 func (s plainRedis) putGroup(ctx context.Context, group string, names []string, value []byte) error {
 	return s.write(ctx, appendPairs([]any{"HSET", group}, names, value)...).Err()
+}
+
+func (s plainRedis) putHash(ctx context.Context, key string, names []string, value []byte) error {
+	return s.putGroup(ctx, key, names, value)
+}
+
+func (s plainRedis) getField(ctx context.Context, key, name string) ([]byte, error) {
+	return s.randomClient().HGet(ctx, key, name).Bytes()
+}
+
+func (s plainRedis) setField(ctx context.Context, key, name string, value []byte) error {
+	return s.write(ctx, "HSET", key, name, value).Err()
+}
+
+func (s plainRedis) incrementField(ctx context.Context, key, name string) error {
+	return s.write(ctx, "HINCRBY", key, name, 1).Err()
+}
+
+func (s plainRedis) addToCart(ctx context.Context, cart, product, request string) error {
+	return s.write(ctx, "EVALSHA", cartScript.Hash(), 2, cart, request, product, cartIdle.Milliseconds()).Err()
 }
 
 func appendPairs(args []any, keys []string, value []byte) []any {

@@ -35,6 +35,11 @@ func TestWorkloadsDoWhatTheySay(t *testing.T) {
 	checks := map[string]func(trial){
 		"scan": trial.reads, "get": trial.reads, "get-10k": trial.reads, "get-1m": trial.reads,
 		"getmany-100": trial.reads, "list-100": trial.reads, "set-has-1000": trial.reads,
+		"hash-get-10": trial.reads, "hash-get-1000": trial.reads,
+		"hash-set-10":    func(t trial) { t.changesOneField(10) },
+		"hash-set-1000":  func(t trial) { t.changesOneField(1000) },
+		"hash-add-1000":  func(t trial) { t.changesOneField(1001) },
+		"cart":           func(t trial) { require.NotZero(t, t.changesOneField(productsPerCart).Expires) },
 		"put":            func(t trial) { t.writes(1, 100) },
 		"put-10k":        func(t trial) { t.writes(1, 10_000) },
 		"put-1m":         func(t trial) { t.writes(1, 1<<20) },
@@ -114,6 +119,32 @@ func (t trial) writes(keys, valueBytes int) {
 		require.Contains(t, t.fixture.keys, item.Key)
 		require.Len(t, item.Value, valueBytes)
 	}
+}
+
+// changesOneField checks that a call changes one field of one hash, which then has the given size. It returns the hash.
+func (t trial) changesOneField(size int) kvstore.Item {
+	t.fill()
+	read := func(key string) map[string][]byte {
+		fields, err := t.db.Map(key).All(t.Context())
+		require.NoError(t, err)
+		return fields
+	}
+	before := map[string]map[string][]byte{}
+	for _, key := range t.fixture.keys {
+		before[key] = read(key)
+	}
+	t.calls(1)
+	var changed []kvstore.Item
+	for _, item := range t.items() {
+		for name, value := range read(item.Key) {
+			if !slices.Equal(value, before[item.Key][name]) {
+				changed = append(changed, item)
+			}
+		}
+	}
+	require.Len(t, changed, 1)
+	require.Len(t, read(changed[0].Key), size)
+	return changed[0]
 }
 
 func (t trial) creates() {
