@@ -34,14 +34,7 @@ func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 	c.total = r.varint()
 	c.requests = r.readCount(minRequestBytes)
 	c.start = r.off
-	var previous vclock.Dot
-	for i := range c.requests {
-		d, _, _ := r.readIncrementWithID()
-		if i > 0 && !previous.Less(d) {
-			r.fail("dots out of order")
-		}
-		previous = d
-	}
+	r.validateRequests(c.requests)
 	r.validateHeaderActors(context)
 	if r.checkFullyDecoded() != nil {
 		return EncodedCounter{}, false

@@ -134,6 +134,18 @@ func (r *reader) readIncrementWithID() (d vclock.Dot, delta int64, id []byte) {
 	return d, delta, id
 }
 
+// validateRequests validates the next n increments that a counter remembers.
+func (r *reader) validateRequests(n int) {
+	var previous vclock.Dot
+	for i := range n {
+		d, _, _ := r.readIncrementWithID()
+		if i > 0 && !previous.Less(d) {
+			r.fail("dots out of order")
+		}
+		previous = d
+	}
+}
+
 func (r *reader) readSet() set {
 	n, starts := r.validateAndIndexElements()
 	if r.err != nil || n == 0 {

@@ -39,46 +39,82 @@ func (r *reader) validateAndIndexFields() fieldMap {
 
 // validateFieldsFast is the fast path for validating fields, which is the main cost of reading a large map. It stores
 // their offsets in starts and the last key in previous, and returns their number. It stops at the first field that is
-// invalid, has a long or repeated name, or is not a register or counter with a single dot.
+// invalid, has a long or repeated name, or is not a register with one value or a counter with one total.
 func (r *reader) validateFieldsFast(starts []uint32, previous *encodedFieldKey) (n int) {
 	// The name is followed by the kind, the number of dots and the first dot.
 	const fixedBytes = 2 + minDotBytes
-	b := r.b[r.off:]
+	b := r.b
+	off := r.off
 	actors := r.actors[:min(len(r.actors), 0x80)]
-	last := *previous
-	for ; n < len(starts) && len(b) > 0; n++ {
-		nameEnd := 1 + int(b[0])
+	last := previous.name
+	var padded [namePrefixBytes]byte
+	lastPrefix := prefixOfName(&padded, copy(padded[:], last))
+	for ; n < len(starts) && len(b)-off > namePrefixBytes; n++ {
+		nameBytes := int(b[off])
+		nameEnd := off + 1 + nameBytes
 		end := nameEnd + fixedBytes
-		if nameEnd > 0x80 || len(b) <= end {
+		if nameBytes >= 0x80 || len(b) <= end {
 			break
 		}
 		fixed := (*[fixedBytes]byte)(b[nameEnd:end])
-		key := encodedFieldKey{b[1:nameEnd], Kind(fixed[0])}
-		if fixed[1] != 1 || int(fixed[2]) >= len(actors) || !bytesLess(last.name, key.name) {
+		if fixed[1] != 1 || int(fixed[2]) >= len(actors) {
+			break
+		}
+		name := b[off+1 : nameEnd]
+		prefix := prefixOfName((*[namePrefixBytes]byte)(b[off+1:]), nameBytes)
+		if !lastPrefix.less(prefix) && string(last) >= string(name) {
 			break
 		}
 		// The number is a register's length or a counter's total.
-		number, size := binary.Uvarint(b[end:])
-		end += size
-		if size <= 0 || (size > 1 && b[end-1] == 0) {
-			break
+		number, size := uint64(b[end]), 1
+		if number >= 0x80 {
+			number, size = binary.Uvarint(b[end:])
+			if size <= 0 || b[end+size-1] == 0 {
+				break
+			}
 		}
-		if key.kind == RegisterKind && number <= uint64(len(b)-end) {
+		end += size
+		kind := Kind(fixed[0])
+		if kind == RegisterKind && number <= uint64(len(b)-end) {
 			end += int(number)
-		} else if key.kind == CounterKind && end < len(b) && b[end] == 0 {
+		} else if kind == CounterKind && end < len(b) && b[end] == 0 {
 			end++ // The counter has no request IDs.
+		} else if kind == CounterKind {
+			r.off = end
+			r.validateRequests(r.readCount(minRequestBytes))
+			end = r.off
 		} else {
 			break
 		}
 		actors[fixed[2]].recordDot(binary.BigEndian.Uint64(fixed[3:]))
-		starts[n] = uint32(len(r.b) - len(b))
-		b = b[end:]
-		last = key
+		starts[n] = uint32(off)
+		off = end
+		last = name
+		lastPrefix = prefix
+		previous.kind = kind
 	}
-	r.off = len(r.b) - len(b)
-	*previous = last
+	r.off = off
+	previous.name = last
 	return n
 }
+
+// A namePrefix holds the first bytes of a name, padded with zeros. If one prefix is less than another, so is its name.
+// Comparing these integers is much faster than comparing the names.
+type namePrefix struct{ hi, lo uint64 }
+
+const namePrefixBytes = 16
+
+// prefixOfName returns the prefix of the name of the given length with which b begins.
+func prefixOfName(b *[namePrefixBytes]byte, length int) namePrefix {
+	const ones = uint64(math.MaxUint64)
+	hi := binary.BigEndian.Uint64(b[:8])
+	if length < 8 {
+		return namePrefix{hi: hi &^ (ones >> (8 * uint(length)))}
+	}
+	return namePrefix{hi, binary.BigEndian.Uint64(b[8:]) &^ (ones >> (8 * uint(length-8)))}
+}
+
+func (p namePrefix) less(q namePrefix) bool { return p.hi < q.hi || (p.hi == q.hi && p.lo < q.lo) }
 
 // validateField validates one field, which must sort after previous, and returns its key.
 func (r *reader) validateField(previous encodedFieldKey) encodedFieldKey {
@@ -94,10 +130,9 @@ func (r *reader) validateField(previous encodedFieldKey) encodedFieldKey {
 			r.uvarint()
 			return d
 		})
-		items += r.validateDottedItems(minRequestBytes, func() vclock.Dot {
-			d, _, _ := r.readIncrementWithID()
-			return d
-		})
+		requests := r.readCount(minRequestBytes)
+		r.validateRequests(requests)
+		items += requests
 	case SetKind:
 		items = r.readCount(1 + 1 + minDotBytes)
 		r.validateNextElements(items, nil)
