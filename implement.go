@@ -45,7 +45,8 @@ type Call struct {
 }
 
 // CallOf parses the options of any call, for implementations of [KV]. It returns ErrInvalid if a TTL is too short,
-// if a Cursor is corrupt or belongs to another group, or if options conflict.
+// if a Cursor is corrupt or belongs to another group, or if options conflict. Two different groups or keys conflict.
+// Of several levels, TTLs, cursors or prefixes, the last one counts.
 func CallOf[Option any](opts []Option) (Call, error) {
 	var w coord.Write
 	err := applyOptions(&w, opts)
@@ -65,12 +66,19 @@ func CallOf[Option any](opts []Option) (Call, error) {
 		case prefixOption:
 			c.Prefix = string(o)
 		case Group:
-			ofGroup = group.Prefix(string(o))
+			prefix := group.Prefix(string(o))
+			if ofGroup != "" && ofGroup != prefix {
+				err = errs.Invalidf("two different groups are given; make one call for each")
+			}
+			ofGroup = prefix
 		case Cursor:
 			c.Cursor = o
 		case truncateValuesOption:
 			c.KeysOnly = o == KeysOnly
 		case watchKeyOption:
+			if c.Key != "" && c.Key != string(o) {
+				err = errs.Invalidf("two different keys are given; watch each by itself, or put them in a group")
+			}
 			c.Key = string(o)
 			if o == "" {
 				err = errs.Invalidf("the key is empty")

@@ -26,7 +26,7 @@ type (
 	heartbeatOption uint8
 )
 
-// Key restricts a Watch to a single key.
+// Key restricts a Watch to a single key. A Watch of two different keys fails with ErrInvalid.
 func Key(key string) WatchOption { return watchKeyOption(key) }
 
 // Heartbeat makes a Watch repeat the CaughtUp event every second, each time with a later AsOf.
