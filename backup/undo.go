@@ -43,14 +43,15 @@ type Undone struct {
 
 // Undo reverts the writes made to a kvstore.Group or kvstore.Prefix in the period (since, until], while the cluster
 // keeps running. Each key is reverted with a new conditional write, which replaces a counter, set or map as a whole.
-// Keys whose value or expiry changed after until are skipped, as are keys that had conflicting values. Keys that
-// already have their earlier value are omitted from the result.
+// Keys whose value or expiry changed after until are skipped, as are keys that had conflicting values. A key that
+// was only renewed is skipped if its earlier expiry has passed. Keys that already have their earlier value are omitted
+// from the result.
 //
 // A Prefix does not select a [kvstore.Group] by its name. If a group's name begins with the prefix, the group's
 // changed keys are reported as skipped. Use [Archive.UndoKeys] to revert them.
 //
-// Undo is not atomic. After an error it returns what it has done so far, and it is safe to repeat. It holds the
-// names of the keys in memory.
+// Undo is not atomic. After an error it returns what it has done so far, and it is safe to repeat with the same
+// two times. It holds the names of the keys in memory.
 func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, scope kvstore.ScanOption) ([]Undone, error) {
 	return a.UndoKeys(ctx, kv, since, until, keysFromScanOption(scope))
 }
@@ -237,7 +238,7 @@ func (u *undoOperation) revertPendingKeys(ctx context.Context) (err error) {
 	for _, c := range u.pending {
 		c.Key = c.after.Key
 		if c.err != nil {
-			err = cmp.Or(err, fmt.Errorf("%w (at the key %s; the undo is safe to repeat)", c.err, kvstore.QuoteKey(c.Key)))
+			err = cmp.Or(err, fmt.Errorf("%w (at the key %s; the undo is safe to repeat with the same fixed times)", c.err, kvstore.QuoteKey(c.Key)))
 		} else if c.Action != "" {
 			u.done = append(u.done, c.Undone)
 		}
@@ -259,7 +260,9 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 	if deleted := u.deleted[after.Key]; deleted.After(now.Modified) {
 		now.Modified = deleted
 	}
+	onlyRenewed := false
 	if hasExpired(before) {
+		onlyRenewed = before.Found() && after.Found() && bytes.Equal(before.Value, after.Value)
 		before = kvstore.Item{}
 	}
 	var condition kvstore.WriteOption = kvstore.IfAbsent
@@ -283,6 +286,8 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 		return "", "", nil
 	case !unchanged:
 		return Skipped, changedSince, nil
+	case onlyRenewed:
+		return Skipped, "it was only renewed, and its earlier expiry would delete it", nil
 	case countConflictingSiblings(before) > 0:
 		return Skipped, "it had several values", nil
 	case u.dryRun:

@@ -173,3 +173,43 @@ func testUndoOfShop(t *testing.T, level kvstore.Consistency, delay time.Duration
 		must.WithinDuration(expires, it.Expires, time.Second)
 	}
 }
+
+func TestUndoKeepsARenewedSession(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		must := require.New(t)
+		bucket := new(kvtest.Bucket)
+		db, err := kvstore.Open("", &kvstore.Options{Archive: &kvstore.Archive{Bucket: bucket, Unencrypted: true}})
+		must.NoError(err)
+		defer db.Close()
+		put := func(key, value string, ttl time.Duration) {
+			_, err := db.Put(ctx, key, []byte(value), kvstore.TTL(ttl))
+			must.NoError(err)
+		}
+		for _, key := range []string{"s/touched", "s/put again", "s/damaged"} {
+			put(key, "good", time.Minute)
+		}
+		must.NoError(db.Set("s/set").Add(ctx, "a", kvstore.TTL(time.Minute)))
+		time.Sleep(time.Second)
+		since := time.Now()
+		time.Sleep(time.Second)
+		must.NoError(db.Touch(ctx, "s/touched", time.Hour))
+		must.NoError(db.Touch(ctx, "s/set", time.Hour))
+		put("s/put again", "good", time.Hour)
+		put("s/damaged", "bad", time.Hour)
+		time.Sleep(time.Second)
+		until := time.Now()
+		time.Sleep(time.Minute)
+
+		a, err := backup.Open(ctx, bucket, nil)
+		must.NoError(err)
+		done, err := a.Undo(ctx, db, since, until, kvstore.Prefix("s/"))
+		must.NoError(err)
+		must.Len(done, 4)
+		for _, u := range done {
+			it, _ := db.Get(ctx, u.Key)
+			must.Equal(u.Key != "s/damaged", it.Found(), u.Key)
+			must.Equal(it.Found(), u.Action == backup.Skipped, u.Key)
+		}
+	})
+}
