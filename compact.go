@@ -23,7 +23,8 @@ import (
 //
 // Compact returns ErrUnavailable if a member is unreachable, and ErrNoSpace if one lacks the space for a compaction.
 // It returns ErrNotReady if a member runs version 0.6.0 or older, restarts, or makes no progress for five minutes,
-// or if the membership changes. It stops when ctx ends. It is always safe to call again, and then starts over.
+// or if a member leaves or data moves between members. Standbys may join meanwhile. Compact stops when ctx ends. It is
+// always safe to call again, and then starts over.
 func (db *DB) Compact(ctx context.Context, progress func(CompactProgress)) (CompactResult, error) {
 	if ctx == nil {
 		return CompactResult{}, errNoContext
@@ -65,14 +66,20 @@ func (p CompactProgress) String() string {
 type CompactResult struct {
 	// Began is when the call began. Values that were deleted, overwritten or expired before then are erased.
 	Began time.Time
-	// Members lists the IDs of all members. The files of each were rewritten.
+	// Members lists the IDs of all members. The files of each were rewritten. A standby that joined too late to hold
+	// erased data is left out.
 	Members []string
-	// ArchiveKeep is the longest Archive.Keep of any member, or 0 if none has an archive. The erased values stay in
-	// the archive for about twice that time.
+	// ArchiveKeep is the longest Archive.Keep of any member or of any upload in the archive, since uploads keep their
+	// retention when Keep is lowered. It is 0 without an archive. The erased values stay in the archive for about twice
+	// that time.
 	ArchiveKeep time.Duration
 	// SetAside lists old data that was not erased. For each member that has rejoined as an empty node, it maps the
 	// member's ID to the directory that holds its earlier data.
 	SetAside map[string]string
+	// OtherColdDirs maps a member's ID to the subdirectories of its Options.ColdDir that no member reports as its own.
+	// They were not erased. Such a directory remains when a member loses its main disk, but it may also be in use
+	// by another cluster, or by a member that runs version 0.7.0.
+	OtherColdDirs map[string][]string
 }
 
 // String returns a multi-line summary.
@@ -82,11 +89,15 @@ func (r CompactResult) String() string {
 	if r.ArchiveKeep == 0 {
 		text += "no member writes an archive\n"
 	} else {
-		text += fmt.Sprintf("the archive keeps them for about %s more, twice its retention of %s\n",
+		text += fmt.Sprintf("the archive keeps them for about %s more, twice its retention of %s (the longest of any upload)\n",
 			formatRetention(2*r.ArchiveKeep), formatRetention(r.ArchiveKeep))
 	}
 	for _, id := range slices.Sorted(maps.Keys(r.SetAside)) {
 		text += fmt.Sprintf("%s still has old data set aside in %s; delete that directory\n", id, r.SetAside[id])
+	}
+	for _, id := range slices.Sorted(maps.Keys(r.OtherColdDirs)) {
+		text += fmt.Sprintf("%s has other cold tables, which are not erased, in %s; delete them unless another node uses them\n",
+			id, strings.Join(r.OtherColdDirs[id], ", "))
 	}
 	return text + "left alone: backups, checkpoints, exports, snapshots of volumes, directories set aside, " +
 		"and the directories of removed members\n"

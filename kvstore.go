@@ -193,9 +193,9 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	coordConfig := o.coordConfig()
 	coordConfig.OnForwardedCall = db.logForwardedCallIfSlow
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, coordConfig)
-	var archiveKeep time.Duration
+	var archiveKeep erase.RetentionFunc
 	if db.archiver != nil {
-		archiveKeep = db.archiver.Keep
+		archiveKeep = db.archiver.LongestRetention
 	}
 	db.eraser = erase.New(life, db.store, db.cluster, db.repair, db.coord, archiveKeep)
 	db.watches = watch.New(life, db.store, db.cluster, ow, db.coord, o.WatchBytes)

@@ -43,6 +43,7 @@ volume snapshots, directories that were set aside, or the directories of removed
 			"members":               result.Members,
 			"archive_keeps_seconds": 2 * result.ArchiveKeep.Seconds(),
 			"set_aside":             result.SetAside,
+			"other_cold_dirs":       result.OtherColdDirs,
 			"summary":               result.String(),
 		}, result.String())
 	})

@@ -10,11 +10,12 @@
 //  5. Rewrite. Each member replaces its write-ahead log and its tables.
 //
 // The package adds no replication rule, and purges nothing that a normal compaction could not. It keeps its state in
-// memory, so a restart of any member fails the call.
+// memory, so a restart of any member fails the call. A standby that joins meanwhile catches up before stage 4 or 5.
 //
 //	drive.go      the node that leads all members through the stages
 //	member.go     the requests that start and poll a stage, and how a member answers them
 //	stages.go     what a member does in each stage
+//	result.go     which copies of the data remain
 //	siblings.go   removing deleted and expired data from the siblings of live keys
 //
 // This package calls coord, repair, cluster and store. The root package calls it.

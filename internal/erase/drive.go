@@ -38,20 +38,15 @@ type Progress struct {
 	WaitingFor string
 }
 
-// Result describes a finished DB.Compact call. See kvstore.CompactResult for its fields.
-type Result struct {
-	Began       time.Time
-	Members     []string
-	ArchiveKeep time.Duration
-	SetAside    map[string]string
-}
-
 // An erasureCoordinator leads all members through the stages of one DB.Compact call.
 type erasureCoordinator struct {
 	eraser   *Eraser
 	view     *cluster.View // the members when the call began
 	request  stageRequest
 	progress func(Progress)
+	// members lists the members that take part, and firstStage holds their reports of the first stage.
+	members    []cluster.Node
+	firstStage []memberProgress
 }
 
 // A memberProgress is what the coordinator knows of one member during a stage.
@@ -64,34 +59,55 @@ type memberProgress struct {
 // Run implements DB.Compact: it erases deleted data on all members, one stage at a time. The progress callback runs
 // on the caller's goroutine, and cannot delay the node's shutdown.
 func (e *Eraser) Run(ctx context.Context, progress func(Progress)) (Result, error) {
-	result := Result{Began: e.life.Clock()}
+	began := e.life.Clock()
 	c := &erasureCoordinator{eraser: e, progress: progress}
 	if err := e.life.RunUntilStop(ctx, c.awaitStableMembership); err != nil {
 		return Result{}, err
 	}
 	c.request.Job = run.MixBits(e.store.Self.Actor + e.calls.Add(1))
 	defer c.cancelMemberJobs(ctx)
-	members, err := c.runStage(ctx)
-	if err != nil {
+	c.members = slices.Clone(c.view.Nodes)
+	var err error
+	if c.firstStage, err = c.runStage(ctx, 0, stages[0].name, c.members); err != nil {
 		return Result{}, err
 	}
-	result.SetAside = map[string]string{}
-	for i, m := range members {
-		id := c.view.Nodes[i].ID
+	for _, m := range c.firstStage {
 		c.request.Cutoff = max(c.request.Cutoff, m.report.Stamp)
-		result.Members = append(result.Members, id)
-		result.ArchiveKeep = max(result.ArchiveKeep, m.report.ArchiveKeep)
-		if m.report.SetAside != "" {
-			result.SetAside[id] = m.report.SetAside
-		}
 	}
-	for c.request.Stage < len(stages)-1 {
-		c.request.Stage++
-		if _, err := c.runStage(ctx); err != nil {
+	for stage := 1; stage < len(stages); stage++ {
+		if stage >= hintStage {
+			if err := c.includeNewStandbys(ctx, stage); err != nil {
+				return Result{}, err
+			}
+		}
+		if _, err := c.runStage(ctx, stage, stages[stage].name, c.members); err != nil {
 			return Result{}, err
 		}
 	}
-	return result, nil
+	return newResult(began, c.members, c.firstStage), nil
+}
+
+// includeNewStandbys takes the standbys that have joined meanwhile through the stages before nextStage, and adds them
+// to c.members. Until the siblings are cleaned, a write that a standby coordinates can leave deleted data in its hints.
+// A standby that joins during the last stage is therefore not needed.
+func (c *erasureCoordinator) includeNewStandbys(ctx context.Context, nextStage int) error {
+	joined := slices.DeleteFunc(slices.Clone(c.eraser.cluster.View().Nodes), func(n cluster.Node) bool {
+		return slices.ContainsFunc(c.members, func(m cluster.Node) bool { return m.UID == n.UID })
+	})
+	if len(joined) == 0 {
+		return nil
+	}
+	c.members = append(c.members, joined...)
+	for stage := range nextStage {
+		reports, err := c.runStage(ctx, stage, "including new members", joined)
+		if err != nil {
+			return err
+		}
+		if stage == 0 {
+			c.firstStage = append(c.firstStage, reports...)
+		}
+	}
+	return nil
 }
 
 // awaitStableMembership waits until no partition is being rebalanced, and saves that membership in c.view.
@@ -108,24 +124,25 @@ func (c *erasureCoordinator) awaitStableMembership(ctx context.Context) (err err
 	return fmt.Errorf("%w: data is moving between members; compact when that has ended", errs.NotReady)
 }
 
-// runStage polls the members until all have finished the current stage.
-func (c *erasureCoordinator) runStage(ctx context.Context) ([]memberProgress, error) {
-	members := make([]memberProgress, len(c.view.Nodes))
+// runStage polls the nodes until all have finished the stage. It reports their progress under the given name.
+func (c *erasureCoordinator) runStage(ctx context.Context, stage int, name string, nodes []cluster.Node) ([]memberProgress, error) {
+	c.request.Stage = stage
+	members := make([]memberProgress, len(nodes))
 	for interval := minPollInterval; ; interval = min(2*interval, maxPollInterval) {
 		err := c.eraser.life.RunUntilStop(ctx, func(ctx context.Context) error {
 			if err := run.Pause(ctx, interval+c.eraser.store.Self.TimerJitter()); err != nil {
 				return err
 			}
-			return c.pollMembers(ctx, members)
+			return c.pollMembers(ctx, nodes, members)
 		})
 		if err != nil {
 			return nil, err
 		}
-		p := Progress{Stage: stages[c.request.Stage].name, Done: 1}
+		p := Progress{Stage: name, Done: 1}
 		for i, m := range members {
 			finished := m.report.Finished && m.silentSince.IsZero()
 			if !finished && (p.Node == "" || m.report.Done < p.Done) {
-				p.Node = c.view.Nodes[i].ID
+				p.Node = nodes[i].ID
 				p.Done = m.report.Done
 				p.WaitingFor = m.report.WaitingFor
 			}
@@ -137,34 +154,38 @@ func (c *erasureCoordinator) runStage(ctx context.Context) ([]memberProgress, er
 	}
 }
 
-// pollMembers asks each member for its report once.
-func (c *erasureCoordinator) pollMembers(ctx context.Context, members []memberProgress) error {
+// pollMembers asks each of the nodes for its report once. The other members get the request too, which keeps their
+// jobs from expiring.
+func (c *erasureCoordinator) pollMembers(ctx context.Context, nodes []cluster.Node, members []memberProgress) error {
 	v := c.eraser.cluster.View()
-	if !haveSameMembersAndOwners(c.view, v) {
+	if !c.haveOnlyStandbysJoined(v) {
 		return fmt.Errorf("%w: the members have changed meanwhile; compact again", errs.NotReady)
 	}
 	answers := c.broadcastStageRequest(v)(ctx)
 	if err := run.TranslateContextErr(ctx); err != nil {
 		return err
 	}
-	for i, a := range answers {
-		if err := c.recordMemberReply(&members[i], v.Nodes[i].ID, a); err != nil {
+	for i, n := range nodes {
+		if err := c.recordMemberReply(&members[i], n.ID, answers[v.Ring.Index(n.ID)]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// haveSameMembersAndOwners reports whether the members and the owners of all partitions stayed the same between two views.
+// haveOnlyStandbysJoined reports whether all members are still there, and all partitions have kept their owners.
 // Compact requires that, because rebalancing could copy deleted values to a member that has already rewritten its
 // files.
-func haveSameMembersAndOwners(before, now *cluster.View) bool {
-	if before.Number == now.Number {
+func (c *erasureCoordinator) haveOnlyStandbysJoined(now *cluster.View) bool {
+	if c.view.Number == now.Number {
 		return true
 	}
-	changed := now.Ring.Select(func(p int) bool { return now.Ring.Changed(p) > before.Number })
-	sameMembers := slices.EqualFunc(before.Nodes, now.Nodes, func(a, b cluster.Node) bool { return a.UID == b.UID })
-	return sameMembers && changed.Len() == 0 && now.InMove.Len() == 0
+	changed := now.Ring.Select(func(p int) bool { return now.Ring.Changed(p) > c.view.Number })
+	hasLeft := func(n cluster.Node) bool {
+		i := now.Ring.Index(n.ID)
+		return i < 0 || now.Nodes[i].UID != n.UID
+	}
+	return !slices.ContainsFunc(c.members, hasLeft) && changed.Len() == 0 && now.InMove.Len() == 0
 }
 
 // broadcastStageRequest sends the current request to all members. The returned function waits for the answers.

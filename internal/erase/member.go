@@ -54,12 +54,20 @@ type stageReport struct {
 
 	// Stamp is a timestamp above all writes that the member has seen. Only the first stage reports it.
 	Stamp uint64
-	// ArchiveKeep is the retention period of the member's backup archive. Only the first stage reports it.
+	// ArchiveKeep is the longest retention period in the member's backup archive. Only the first stage reports it.
 	ArchiveKeep time.Duration
 	// SetAside names the directory, if any, that holds the member's data from before it rejoined the cluster. Only
 	// the first stage reports it.
 	SetAside string
+	// ColdSubdir is the path of the member's subdirectory of the cold directory. OtherColdSubdirs lists the names of
+	// the subdirectories beside it, separated by spaces so that reports are comparable. Only the first stage
+	// reports them, and version 0.7.0 does not.
+	ColdSubdir, OtherColdSubdirs string `json:",omitempty"`
 }
+
+// A RetentionFunc returns the longest retention period of the data in the backup archive. isKnown is false while it
+// can return only the node's own setting.
+type RetentionFunc func() (keep time.Duration, isKnown bool)
 
 // An Eraser implements DB.Compact on one node. It coordinates the calls made on this node, and erases local data
 // when any coordinator asks it to.
@@ -69,7 +77,7 @@ type Eraser struct {
 	cluster     *cluster.Cluster
 	repair      *repair.Repair
 	coord       *coord.Coordinator
-	archiveKeep time.Duration
+	archiveKeep RetentionFunc
 	calls       atomic.Uint64
 
 	mu struct {
@@ -78,10 +86,9 @@ type Eraser struct {
 	}
 }
 
-// New returns an Eraser and registers its request handler. archiveKeep is the retention period of the node's backup
-// archive, or 0 if it has none.
+// New returns an Eraser and registers its request handler. archiveKeep is nil if the node has no archive.
 func New(
-	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, re *repair.Repair, co *coord.Coordinator, archiveKeep time.Duration,
+	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, re *repair.Repair, co *coord.Coordinator, archiveKeep RetentionFunc,
 ) *Eraser {
 	e := &Eraser{life: life, store: st, cluster: cl, repair: re, coord: co, archiveKeep: archiveKeep}
 	e.mu.jobs = map[uint64]*localErasureJob{}

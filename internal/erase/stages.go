@@ -2,6 +2,7 @@ package erase
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"example.com/kvstore/internal/base/run"
@@ -22,6 +23,9 @@ var stages = [...]struct {
 	{"delivering hints", (*localErasureJob).awaitHintDelivery},
 	{"rewriting files", (*localErasureJob).rewriteFiles},
 }
+
+// hintStage is the index of the stage "delivering hints".
+const hintStage = 3
 
 // recheckInterval is how often a stage checks the condition that it waits for.
 const recheckInterval = 500 * time.Millisecond
@@ -53,11 +57,38 @@ func (j *localErasureJob) issueTimestamp(lowerBound uint64) (uint64, error) {
 func (j *localErasureJob) proposeCutoffTimestamp(uint64) error {
 	e := j.eraser
 	stamp, err := j.issueTimestamp(0)
-	setAside := e.store.PreRejoinDataDir()
+	if err != nil {
+		return err
+	}
+	report := stageReport{Stamp: stamp, SetAside: e.store.PreRejoinDataDir()}
+	if report.ArchiveKeep, err = j.awaitArchiveRetention(); err != nil {
+		return err
+	}
+	own, others, err := e.store.ColdSubdirs()
+	report.ColdSubdir = own
+	report.OtherColdSubdirs = strings.Join(others, " ")
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	j.report = stageReport{Stamp: stamp, ArchiveKeep: e.archiveKeep, SetAside: setAside}
+	j.report = report
 	return err
+}
+
+// awaitArchiveRetention returns the longest retention period in the archive, or 0 if the node has no archive. An owner
+// that has just started waits until it has read the bucket.
+func (j *localErasureJob) awaitArchiveRetention() (time.Duration, error) {
+	e := j.eraser
+	if e.archiveKeep == nil {
+		return 0, nil
+	}
+	for {
+		if keep, isKnown := e.archiveKeep(); isKnown || e.store.Place().Owned.Len() == 0 {
+			return keep, nil
+		}
+		j.setProgress(0, "the archive to be listed")
+		if err := j.sleepBeforeRecheck(); err != nil {
+			return 0, err
+		}
+	}
 }
 
 // awaitTombstonesPurgeable waits until tombstone GC allows this node to purge all deletes up to cutoffTimestamp. It also

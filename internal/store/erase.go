@@ -2,7 +2,11 @@ package store
 
 import (
 	"context"
+	"encoding/hex"
+	"errors"
+	"io/fs"
 	"path"
+	"slices"
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/lsm"
@@ -21,6 +25,27 @@ func (s *Store) PreRejoinDataDir() string {
 		return ""
 	}
 	return dir
+}
+
+// ColdSubdirs returns the path of this node's subdirectory of the cold directory, and the sorted names of the
+// subdirectories that other engines have made there. Both are empty if the node has no cold directory.
+func (s *Store) ColdSubdirs() (own string, others []string, err error) {
+	if s.cfg.ColdDir == "" {
+		return "", nil, nil
+	}
+	names, err := s.cfg.FS.List(s.cfg.ColdDir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", nil, err
+	}
+	engine := s.tree.Identity()
+	ownName := hex.EncodeToString(engine[:])
+	for _, name := range names {
+		if id, err := hex.DecodeString(name); err == nil && len(id) == len(engine) && name != ownName {
+			others = append(others, name)
+		}
+	}
+	slices.Sort(others)
+	return path.Join(s.cfg.ColdDir, ownName), others, nil
 }
 
 // CountPartitionsAwaitingGC counts this node's partitions that must still keep tombstones written up to stamp. awaitHorizon

@@ -160,6 +160,16 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) (unixMillis int64) {
 	return from
 }
 
+// LongestRetention returns the longest retention period that a log segment records. See RetentionStart.
+func (c *Catalog) LongestRetention() (keep time.Duration) {
+	for _, h := range c.Histories {
+		for _, u := range h.LogSegments {
+			keep = max(keep, time.Duration(u.Keep)*time.Millisecond)
+		}
+	}
+	return keep
+}
+
 // excludeRecentTopologyCopies returns the obsolete uploads, except for recent copies of the cluster topology (Placement
 // uploads). Those stay in the bucket as spares, in case the copy in use gets corrupted.
 //

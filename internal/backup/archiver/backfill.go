@@ -71,6 +71,15 @@ func (a *Archiver) lastAuditResult() auditResult {
 	return a.mu.lastAuditResult
 }
 
+// LongestRetention returns the longest retention period that applies to any data in the archive. It exceeds Keep
+// after Keep was lowered. isKnown is false until the node has read the bucket.
+func (a *Archiver) LongestRetention() (keep time.Duration, isKnown bool) {
+	if inBucket := a.retentionInBucket.Load(); inBucket != nil {
+		return max(a.Keep, *inBucket), true
+	}
+	return a.Keep, false
+}
+
 // IsCaughtUp reports whether the archive contains everything that it needs from this node, up to the node's last
 // log segment.
 func (a *Archiver) IsCaughtUp() bool {
@@ -101,6 +110,7 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 		return nil, err
 	}
 	m.catalog = catalog
+	m.archiver.retentionInBucket.Store(new(catalog.LongestRetention()))
 	s := &bucketAuditState{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
 	if s.history == nil || !s.isLogArchivedThrough(last.Stream, last.Through) {
 		// The segment just uploaded is missing or unusable, so the bucket may have been emptied. Make the uploader

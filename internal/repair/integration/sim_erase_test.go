@@ -343,3 +343,54 @@ func TestSimCompactErasesHintsOnStandbys(t *testing.T) {
 		require.Empty(c.T, e.search())
 	})
 }
+
+func TestSimCompactSurvivesAJoiningStandby(t *testing.T) {
+	configure := func(o *kvstore.Options) {
+		o.Owners = 3
+		o.Persistent = true
+	}
+	runErasureTest(t, kvtest.Options{Spares: 3}, configure, func(e *erasureTest, c *kvtest.Cluster) {
+		sim.AwaitStableMembership(c)
+		e.writeAndDeleteEveryKind()
+		spareOfStage := map[string]int{"synchronizing replicas": 3, "delivering hints": 4, "rewriting files": 5}
+		result, err := c.Node(0).DB().Compact(ctx, func(p kvstore.CompactProgress) {
+			if spare, ok := spareOfStage[p.Stage]; ok {
+				delete(spareOfStage, p.Stage)
+				c.Restart(spare)
+				c.Ready()
+			}
+		})
+		e.ok(err)
+		require.Empty(c.T, spareOfStage)
+		require.Contains(c.T, result.Members, c.Node(3).ID())
+		require.Empty(c.T, e.search())
+	})
+}
+
+func TestSimCompactReportsWhatEarlierRunsLeft(t *testing.T) {
+	const week = 7 * 24 * time.Hour
+	const oldTables = "/cold/00112233445566778899aabbccddeeff"
+	keep := week
+	bucket := &kvtest.Bucket{}
+	o := &kvtest.Options{Nodes: 1, Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) {
+		o.Archive = &kvstore.Archive{Bucket: bucket, Unencrypted: true, Keep: keep}
+		o.ColdDir = "/cold"
+		o.ColdBottom = true
+	}}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Settle()
+		e := &erasureTest{c: c}
+		e.ok(vfs.MakeDir(c.Node(0).Disk(), "/cold"))
+		e.ok(vfs.MakeDir(c.Node(0).Disk(), oldTables))
+		e.writeAndDeleteEveryKind()
+		c.Stop(0)
+		keep = time.Hour
+		c.Restart(0)
+		c.Ready()
+		result, err := c.Client(nil, 0).Compact(ctx, nil)
+		e.ok(err)
+		require.Equal(c.T, week, result.ArchiveKeep)
+		require.Equal(c.T, map[string][]string{c.Node(0).ID(): {oldTables}}, result.OtherColdDirs)
+		require.Contains(c.T, result.String(), oldTables)
+	})
+}
