@@ -1,6 +1,6 @@
 # The steps that install third-party programs and test kvstore with them.
 
-# step_install installs the programs that the gateway and alert tests need.
+# step_install installs the programs that the gateway, kvctl and alert tests need.
 step_install() {
 	local sudo= package=prometheus
 	((EUID == 0)) || sudo=sudo
@@ -8,6 +8,13 @@ step_install() {
 		show $sudo apt-get update -qq
 		show $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends curl redis-server redis-tools \
 			python3-redis python3-django python3-django-redis python3-cachelib python3-limits
+	fi
+	# Only this program is linked, because the package also has one named redis-server.
+	if ! command -v valkey-server >/dev/null; then
+		local valkey=${XDG_CACHE_HOME:-$HOME/.cache}/kvstore-valkey
+		rm -rf "$valkey"
+		show micromamba create -q -y -p "$valkey" -c conda-forge 'valkey-server>=9'
+		show $sudo ln -sf "$valkey/bin/valkey-server" /usr/local/bin
 	fi
 	# The package is only unpacked, since installing it would start a server.
 	if ! command -v promtool >/dev/null; then

@@ -2,6 +2,7 @@
 
 step_nested() {
 	show redis-server --version # The install step provides it. Without it, the tests against Redis would be skipped.
+	show valkey-server --version
 	show go mod download -C contrib/s3 # TestTutorial runs "go mod tidy" offline.
 	for module in $(modules); do
 		echo "in $module:"
