@@ -175,6 +175,7 @@ func withClusterOrArchive(
 			if !at.IsZero() {
 				return usagef("--at needs --from: only an archive has earlier values")
 			}
+			warnOfIgnoredFlags(cmd, out, "without --from", flagNames(access.flags)...)
 			if err := r.connect(ctx); err != nil {
 				return err
 			}

@@ -43,6 +43,7 @@ atomic, and is safe to repeat.`,
 	ifVersion := addIfVersionFlag(cmd)
 	selected := addSelectionFlags(cmd)
 	selected.searchAllGroups = true
+	selected.groupNeedsAll = true
 	f := cmd.Flags()
 	all := f.Bool("all", false, "with --group: all keys of the group")
 	dryRun := f.Bool("dry-run", false, "only list the keys of the prefix or group")
@@ -70,7 +71,11 @@ atomic, and is safe to repeat.`,
 			d := bulkDelete{remote: r, out: out, selected: selected, level: *level}
 			switch {
 			case *dryRun:
-				return d.list(ctx)
+				err := d.list(ctx)
+				if err == nil {
+					out.nextCommand = commandAfterDryRun(cmd, map[string]string{"yes": "true"})
+				}
+				return err
 			case *yes:
 				return d.run(ctx, out)
 			}
@@ -105,6 +110,8 @@ type bulkDelete struct {
 	out      *output
 	selected *selection
 	level    kvstore.Consistency
+	// found counts the keys of the latest scan.
+	found keyCount
 }
 
 // forEachBatch passes the selected keys to handle in batches, and returns the number of keys that were handled.
@@ -115,6 +122,9 @@ func (d *bulkDelete) forEachBatch(
 ) (handled int, failed error) {
 	var keys []string
 	size := 0
+	d.found = keyCount{}
+	locks := lockFinder{kv: d.remote, level: d.level}
+	defer locks.warn(notes)
 	for it, err := range d.selected.scan(ctx, d.remote, d.remote, notes, d.level, "", kvstore.KeysOnly) {
 		if err != nil {
 			failed = err
@@ -125,11 +135,14 @@ func (d *bulkDelete) forEachBatch(
 			continue
 		}
 		keys = append(keys, strings.Clone(it.Key))
+		d.found.add(keys[len(keys)-1])
+		locks.add(it)
 		size += len(it.Key)
 		d.out.printProgress("%s: %d keys so far", verb, handled+len(keys))
 		if len(keys) < deleteBatchKeys && size < deleteBatchBytes {
 			continue
 		}
+		locks.readCandidates(ctx)
 		if err := handle(keys); err != nil {
 			return handled, err
 		}
@@ -138,13 +151,11 @@ func (d *bulkDelete) forEachBatch(
 		size = 0
 	}
 	if len(keys) > 0 {
+		locks.readCandidates(ctx)
 		if err := handle(keys); err != nil {
 			return handled, cmp.Or(failed, err)
 		}
 		handled += len(keys)
-	}
-	if handled == 0 && failed == nil && strings.ContainsAny(d.selected.String(), wildcards) {
-		notes.notef("there are no keys %v; a prefix is not a pattern, so leave out any wildcard", d.selected)
 	}
 	return handled, failed
 }
@@ -159,6 +170,7 @@ func (d *bulkDelete) list(ctx context.Context) error {
 		return w.Flush()
 	})
 	if err == nil {
+		d.found.printIfGrouped(d.out)
 		text := fmt.Sprintf("dry run, nothing was deleted; %d would be deleted", n)
 		d.out.printToStderr(jsonObject{"deleted": n, "dry_run": true}, text)
 	}
@@ -174,7 +186,11 @@ func (d *bulkDelete) confirmAndRun(ctx context.Context) error {
 	if n == 0 {
 		return d.printTotal(0)
 	}
-	fmt.Fprintf(d.out.stderr, "Delete all keys %v (%d found)? [y/N] ", d.selected, n)
+	found := fmt.Sprintf("%d found", n)
+	if d.found.groups > 0 {
+		found = d.found.String()
+	}
+	fmt.Fprintf(d.out.stderr, "Delete all keys %v (%s)? [y/N] ", d.selected, found)
 	in, err := openInput(ctx, "-")
 	if err != nil {
 		return err
@@ -213,5 +229,6 @@ func (d *bulkDelete) run(ctx context.Context, notes *output) error {
 }
 
 func (d *bulkDelete) printTotal(n int) error {
+	d.found.printIfGrouped(d.out)
 	return d.out.printResult(jsonObject{"deleted": n}, fmt.Sprintf("%d deleted", n))
 }

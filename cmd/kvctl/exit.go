@@ -38,7 +38,7 @@ var exitCodes = []struct {
 	{exitDenied, []error{client.ErrDenied, rediscopy.ErrDenied}},
 	{exitCannotOpen, []error{kvstore.ErrLocked, kvstore.ErrIncompatible, kvstore.ErrJoinRefused, kvstore.ErrListen, lsm.ErrLocked,
 		lsm.ErrIncompatible}},
-	{exitDamaged, []error{kvstore.ErrDataLoss, kvstore.ErrCorrupt}},
+	{exitDamaged, []error{kvstore.ErrDataLoss, kvstore.ErrCorrupt, rediscopy.ErrDataLoss}},
 	{exitDisk, []error{kvstore.ErrNoSpace, kvstore.ErrReadOnly}},
 	{exitConflict, []error{kvstore.ErrConflict, kvstore.ErrTooManySiblings, kvstore.ErrWrongType, kvstore.ErrOverflow, kvstore.ErrAborted}},
 	{exitInvalid, []error{kvstore.ErrInvalid, kvstore.ErrKeyTooLarge, kvstore.ErrValueTooLarge, lsm.ErrInvalid}},

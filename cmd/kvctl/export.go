@@ -42,15 +42,24 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 	cmd.Flags().Var(newFlagWithParser(&format, "jsonl|csv|tsv", records.ParseFormat), "format",
 		"the file format (default by its name, else jsonl)")
 	dryRun := cmd.Flags().Bool("dry-run", false, "write nothing to Redis, and report what would be refused")
+	verify := addVerifyFlag(cmd)
 	redis := addRedisFlags(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
-		return checkTransferFlags(cmd, cmp.Or(args...), []string{"format"}, []string{"dry-run"})
+		return checkTransferFlags(cmd, cmp.Or(args...), []string{"format"}, []string{"dry-run", "verify"})
 	}
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if err := selected.validate(); err != nil {
 			return err
 		}
 		name := cmp.Or(args...)
+		if *verify && selected.selectsKeyGroups() {
+			return usagef("Redis has no groups to compare; select the keys for --verify with --prefix")
+		}
+		if *verify {
+			v := verification{remote: r, out: out, level: *level}
+			o := rediscopy.CompareOptions{ReadOptions: rediscopy.ReadOptions{Prefix: selected.prefix}, IsExport: true}
+			return v.run(ctx, redis, name, o)
+		}
 		e := exporter{
 			out:    out,
 			format: cmp.Or(format, records.FormatOf(name), records.JSONL),
@@ -62,9 +71,17 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 				return err
 			}
 			defer target.Close()
+			warnIfDestinationHasKeys(ctx, out, "Redis", r.options.Timeout, func(ctx context.Context) (string, error) {
+				return target.FindKey(ctx, selected.prefix)
+			})
 			toRedis := redisExporter{out: out, target: target, dryRun: *dryRun}
-			return toRedis.run(ctx, e.items)
+			err = toRedis.run(ctx, e.items)
+			if *dryRun && ranToEnd(err) {
+				out.nextCommand = commandAfterDryRun(cmd, nil)
+			}
+			return err
 		}
+		warnOfIgnoredFlags(cmd, out, "for a file", flagNames(redis.flags)...)
 		if e.format != records.JSONL {
 			// The CSV header is written first, so find out now which columns it needs.
 			silent := &output{stdout: io.Discard, stderr: io.Discard}
@@ -81,6 +98,9 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 		if err := replaceFile(name, write); err != nil {
 			return fmt.Errorf("exporting to %q: %w", name, err)
 		}
+		if selected.selectsKeyGroups() {
+			e.printIfGrouped(out)
+		}
 		return out.printResult(jsonObject{"exported": e.keys}, fmt.Sprintf("%d exported", e.keys))
 	})
 }
@@ -89,7 +109,7 @@ type exporter struct {
 	out    *output
 	format records.Format
 	items  iter.Seq2[kvstore.Item, error]
-	keys   int
+	keyCount
 	// groupColumn is set if the CSV output has a column for groups.
 	groupColumn bool
 	// contentColumns is set if the CSV output has columns that describe counters, sets and maps.
@@ -128,7 +148,7 @@ func (e *exporter) write(file io.Writer) (failed error) {
 				return err
 			}
 		}
-		e.keys++
+		e.add(it.Key)
 		e.out.printProgress("%d exported so far", e.keys)
 	}
 	if withSiblings > 0 {

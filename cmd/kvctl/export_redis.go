@@ -31,7 +31,7 @@ type redisExporter struct {
 
 // run copies the items and prints the result.
 func (e *redisExporter) run(ctx context.Context, items iter.Seq2[kvstore.Item, error]) error {
-	e.out.notef("%s", copyCaveat)
+	printNotes(e.out, append(e.target.CheckTarget(ctx), copyCaveat))
 	err := e.copyItems(ctx, items)
 	e.refusals.printSummaries(e.out)
 	if e.locks > 0 {
@@ -116,7 +116,10 @@ func (e *redisExporter) flush(ctx context.Context) (err error) {
 	e.batch = nil
 	e.pendingBytes = 0
 	e.out.printProgress("%s so far", e.summary())
-	return nil
+	if e.dryRun {
+		return nil
+	}
+	return e.target.CheckEvictions(ctx)
 }
 
 func (e *redisExporter) refuse(r *records.Refusal) {

@@ -3,11 +3,14 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"example.com/kvstore"
 	"example.com/kvstore/cmd/kvctl/internal/records"
+	"example.com/kvstore/internal/base/group"
 )
 
 // A groupFlag is the value of --group. It distinguishes an empty group name from a missing flag, so that --group
@@ -61,4 +64,53 @@ func hasGroups(ctx context.Context, kv kvstore.KV, level kvstore.Consistency) bo
 		}
 	}
 	return false
+}
+
+// groupExists reports whether the group has a key that the client can read.
+func groupExists(ctx context.Context, kv kvstore.KV, g kvstore.Group, level kvstore.Consistency) bool {
+	for _, err := range kv.Scan(ctx, g, level, kvstore.KeysOnly) {
+		return err == nil
+	}
+	return false
+}
+
+// A keyCount counts keys and their groups. The keys must arrive in scan order, in which only the groups of one hash
+// range can interleave, so it need not remember all groups.
+type keyCount struct {
+	keys, groups  int
+	rangeStart    uint64
+	groupsOfRange []kvstore.Group
+}
+
+func (c *keyCount) add(key string) {
+	c.keys++
+	g, _, inGroup := kvstore.SplitKey(key)
+	if !inGroup || slices.Contains(c.groupsOfRange, g) {
+		return
+	}
+	if start, _ := group.TokenRange(group.Prefix(string(g))); start != c.rangeStart {
+		c.rangeStart = start
+		c.groupsOfRange = nil
+	}
+	c.groupsOfRange = append(c.groupsOfRange, g)
+	c.groups++
+}
+
+func (c keyCount) String() string {
+	return countOf(c.keys, "key") + " in " + countOf(c.groups, "group")
+}
+
+// printIfGrouped prints the counts if any key is in a group. They go to stderr, because scripts parse the totals.
+func (c keyCount) printIfGrouped(out *output) {
+	if c.groups > 0 {
+		out.printToStderr(jsonObject{"keys": c.keys, "groups": c.groups}, c.String())
+	}
+}
+
+// countOf returns a number with its noun, such as "1 key" or "2 keys".
+func countOf(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprintf("%d %s", n, noun)
 }

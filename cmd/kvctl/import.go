@@ -55,18 +55,24 @@ with a warning, unless --strict refuses them.
 	f.BoolVar(&o.Strict, "strict", false, "reject unknown fields and possibly truncated records, instead of warning")
 	dryRun := f.Bool("dry-run", false, "store nothing; report what would be refused, and print the records of a file as JSON lines")
 	cmd.MarkFlagsMutuallyExclusive("header", "no-header")
+	verify := addVerifyFlag(cmd)
 	source := addRedisSourceFlags(cmd)
 	newImporter := func() *importer { return &importer{out: out, level: *level, ttl: *ttl, dryRun: *dryRun} }
 	withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, args []string) error {
 		im := newImporter()
 		name := cmp.Or(args...)
-		if rediscopy.IsURL(name) {
+		if rediscopy.IsURL(name) && !*verify {
 			return im.importFromRedis(ctx, r, name, source)
 		}
 		if err := im.connect(ctx, r); err != nil {
 			return err
 		}
 		defer r.Close()
+		if *verify {
+			warnOfIgnoredFlags(cmd, out, "with --verify", "max-key-bytes", "max-value-bytes")
+			v := verification{remote: r, out: out, level: *level}
+			return v.run(ctx, source.connection, name, rediscopy.CompareOptions{ReadOptions: source.ReadOptions, DefaultTTL: *ttl})
+		}
 		err := im.readBatches(ctx, name, o, im.storeBatch)
 		return cmp.Or(err, out.printResult(im.summary()))
 	})
@@ -74,23 +80,30 @@ with a warning, unless --strict refuses them.
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		name := cmp.Or(args...)
 		onlyForFiles := []string{"format", "key-field", "value-field", "expiry-field", "header", "no-header", "delimiter", "charset"}
-		err := checkTransferFlags(cmd, name, onlyForFiles, []string{"prefix", "max-key-bytes", "max-value-bytes"})
+		err := checkTransferFlags(cmd, name, onlyForFiles, []string{"prefix", "max-key-bytes", "max-value-bytes", "drop-field-expiry", "verify"})
 		if err != nil {
 			return err
 		}
-		if !*dryRun || rediscopy.IsURL(name) {
-			return withConnectionFlags(cmd, args)
+		if rediscopy.IsURL(name) {
+			warnOfIgnoredFlags(cmd, out, "for a Redis URL", "strict")
+		} else {
+			warnOfIgnoredFlags(cmd, out, "for a file", flagNames(source.connection.flags)...)
 		}
-		im := newImporter()
-		err = im.readBatches(cmd.Context(), name, o, im.printBatch)
-		if err == nil || exitCode(err) == exitRefused {
-			out.printToStderr(im.summary())
-			out.notef("a dry run contacts no node, so an import may also refuse keys and values that are too large for it")
+		if *dryRun && !rediscopy.IsURL(name) {
+			err = newImporter().printFile(cmd.Context(), name, o)
+		} else {
+			err = withConnectionFlags(cmd, args)
+		}
+		if *dryRun && ranToEnd(err) {
+			out.nextCommand = commandAfterDryRun(cmd, nil)
 		}
 		return err
 	}
 	return cmd
 }
+
+// ranToEnd reports whether an import or export with this result has seen all its records.
+func ranToEnd(err error) bool { return err == nil || exitCode(err) == exitRefused }
 
 func parseDelimiter(s string) (byte, error) {
 	if s == "tab" || s == `\t` {
@@ -152,6 +165,16 @@ func (im *importer) connect(ctx context.Context, r *remote) error {
 	}
 	im.keepsSiblings = status.KeepsSiblings
 	return nil
+}
+
+// printFile is the dry run for a file.
+func (im *importer) printFile(ctx context.Context, name string, o records.Options) error {
+	err := im.readBatches(ctx, name, o, im.printBatch)
+	if ranToEnd(err) {
+		im.out.printToStderr(im.summary())
+		im.out.notef("a dry run contacts no node, so an import may also refuse keys and values that are too large for it")
+	}
+	return err
 }
 
 // readBatches reads the named file and passes its records to handle in batches.

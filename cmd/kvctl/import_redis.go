@@ -3,9 +3,11 @@ package main
 import (
 	"cmp"
 	"context"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"example.com/kvstore"
 	"example.com/kvstore/cmd/kvctl/internal/records"
 	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
 )
@@ -21,16 +23,16 @@ var (
 // A redisSource holds the flags of an import from Redis.
 type redisSource struct {
 	connection *redisFlags
-	prefix     string
-	limits     rediscopy.Limits
+	rediscopy.ReadOptions
 }
 
 func addRedisSourceFlags(cmd *cobra.Command) *redisSource {
 	s := new(redisSource)
 	f := cmd.Flags()
-	f.StringVar(&s.prefix, "prefix", "", "only the Redis keys that begin with this")
-	f.Var(sizeFlag(&s.limits.KeyBytes), "max-key-bytes", "refuse longer Redis keys (default the nodes' limit; 4KiB in a dry run)")
-	f.Var(sizeFlag(&s.limits.ValueBytes), "max-value-bytes", "refuse larger Redis values (default the nodes' limit; 1MiB in a dry run)")
+	f.StringVar(&s.Prefix, "prefix", "", "only the Redis keys that begin with this")
+	f.Var(sizeFlag(&s.Limits.KeyBytes), "max-key-bytes", "refuse longer Redis keys (default the nodes' limit; 4KiB in a dry run)")
+	f.Var(sizeFlag(&s.Limits.ValueBytes), "max-value-bytes", "refuse larger Redis values (default the nodes' limit; 1MiB in a dry run)")
+	f.BoolVar(&s.DropFieldExpiry, "drop-field-expiry", false, "accept hashes with expiring fields, which then last as long as their hash")
 	s.connection = addRedisFlags(cmd)
 	return s
 }
@@ -42,6 +44,11 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 		return err
 	}
 	defer source.Close()
+	notes, err := source.CheckReplica(ctx)
+	if err != nil {
+		return err
+	}
+	printNotes(im.out, notes)
 	limits := defaultLimits
 	handle := im.countBatch
 	if !im.dryRun {
@@ -51,17 +58,45 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 		defer r.Close()
 		limits = highestLimits
 		handle = im.storeBatch
+		warnIfDestinationHasKeys(ctx, im.out, "kvstore", r.options.Timeout, func(ctx context.Context) (string, error) {
+			return im.findKey(ctx, s.Prefix)
+		})
 	}
-	limits.KeyBytes = min(cmp.Or(s.limits.KeyBytes, limits.KeyBytes), highestLimits.KeyBytes)
-	limits.ValueBytes = min(cmp.Or(s.limits.ValueBytes, limits.ValueBytes), highestLimits.ValueBytes)
+	limits.KeyBytes = min(cmp.Or(s.Limits.KeyBytes, limits.KeyBytes), highestLimits.KeyBytes)
+	limits.ValueBytes = min(cmp.Or(s.Limits.ValueBytes, limits.ValueBytes), highestLimits.ValueBytes)
 	if im.dryRun {
 		im.out.notef("a dry run contacts no node; it assumes --max-key-bytes %d and --max-value-bytes %d", limits.KeyBytes, limits.ValueBytes)
+		im.out.notef("not checked: whether kvstore has keys that the import would replace; --verify compares both sides")
 	}
-	for _, note := range append(source.DescribeSkippedData(ctx), copyCaveat) {
-		im.out.notef("%s", note)
+	printNotes(im.out, append(source.CheckSource(ctx), copyCaveat))
+	if im.ttl != 0 && s.Prefix == "" {
+		im.out.notef("warning: --ttl makes every key expire that has no expiry, even a counter; limit it with --prefix")
 	}
-	err = im.handleBatches(ctx, source.Records(ctx, s.prefix, limits), handle)
+	s.Limits = limits
+	var found rediscopy.Findings
+	err = im.handleBatches(ctx, source.Records(ctx, s.ReadOptions, &found), handle)
+	printNotes(im.out, found.Notes)
+	if found.Large.Count > 0 {
+		im.out.notef("warning: %d sets or hashes have over %d elements, such as %s; kvstore reads and writes each as a whole, "+
+			"so large ones are slow", found.Large.Count, rediscopy.LargeElements, strings.Join(quoteExampleKeys(found.Large.Examples), ", "))
+	}
+	if err == nil && im.imported+im.expired == 0 {
+		selectPrefix(s.Prefix).warnIfPattern(im.out)
+	}
 	return cmp.Or(err, im.out.printResult(im.summary()))
+}
+
+// findKey returns a key of the cluster that begins with prefix and is in no group, or "".
+func (im *importer) findKey(ctx context.Context, prefix string) (string, error) {
+	for it, err := range im.kv.Scan(ctx, kvstore.Prefix(prefix), kvstore.KeysOnly) {
+		if err != nil {
+			return "", err
+		}
+		if !groupHasPrefix(it.Key, "") {
+			return strings.Clone(it.Key), nil
+		}
+	}
+	return "", nil
 }
 
 func (im *importer) countBatch(_ context.Context, batch []records.Record) error {

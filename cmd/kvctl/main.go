@@ -1,5 +1,3 @@
-// Kvctl runs a kvstore node, and works with the keys and members of a cluster.
-// docs/kvctl.md is its manual.
 package main
 
 import (
@@ -36,6 +34,7 @@ func main() {
 	}
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
+		out.nextCommand.print(out)
 		return
 	}
 	if status, ok := err.(exitStatus); ok {
@@ -54,6 +53,7 @@ func main() {
 		}
 	}
 	out.printError(err, code)
+	out.nextCommand.print(out)
 	os.Exit(code)
 }
 
@@ -75,6 +75,7 @@ func rootCommand(out *output) *cobra.Command {
 			cmd := command(out)
 			cmd.GroupID = title
 			root.AddCommand(cmd)
+			refuseRepeatedSelectors(cmd)
 			registerFlagCompletions(cmd)
 		}
 	}
@@ -95,6 +96,9 @@ func rootCommand(out *output) *cobra.Command {
 // flagError rewrites a flag parsing error to be more helpful.
 func flagError(cmd *cobra.Command, err error) error {
 	if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
+		if errors.Is(err, errSecondSelector) {
+			return fmt.Errorf("--%s %w", e.GetFlag().Name, errSecondSelector)
+		}
 		if want := flagTypeDescriptions[e.GetFlag().Value.Type()]; want != "" {
 			return fmt.Errorf("--%s: %q is not %s", e.GetFlag().Name, e.GetValue(), want)
 		}

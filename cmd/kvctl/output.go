@@ -26,6 +26,8 @@ type output struct {
 	lastProgressAt time.Time
 	// nonBlocking is set if printing must not hang on a stalled reader.
 	nonBlocking bool
+	// nextCommand is the command with which a dry run ends, or nil. It is printed last, even after an error.
+	nextCommand *shellCommand
 }
 
 // A jsonObject is a command's result for -o json.

@@ -23,7 +23,10 @@ const (
 for TLS. A Redis cluster is detected. Strings, numbers, sets and hashes are copied
 with their expiries, and replace keys of the same name, so a second run brings
 changed keys up to date. A copy is not a snapshot, and does not propagate deletes.
-Keys that cannot be copied are summarized by reason, and the exit code is then 11.`
+Keys that cannot be copied are summarized by reason, and the exit code is then 11.
+
+--verify writes nothing. It compares the values, types and expiries of both sides,
+and finds the keys that only one side has. On a difference, the exit code is 9.`
 
 	copyCaveat = "a copy is not a snapshot, and does not propagate deletes; stop the writers before the last run"
 
@@ -38,6 +41,7 @@ type redisFlags struct {
 	flags          *pflag.FlagSet
 	user, password string
 	tls            tlsFiles
+	skipName       bool
 }
 
 func addRedisFlags(cmd *cobra.Command) *redisFlags {
@@ -50,8 +54,14 @@ func addRedisFlags(cmd *cobra.Command) *redisFlags {
 	f.StringVar(&r.tls.ca, "redis-tls-ca", "", "the PEM `file` of the CAs that sign the Redis server's certificate")
 	f.StringVar(&r.tls.cert, "redis-tls-cert", "", "the PEM `file` of a client certificate for Redis")
 	f.StringVar(&r.tls.key, "redis-tls-key", "", "the PEM `file` of its private key")
+	f.BoolVar(&r.skipName, "redis-tls-skip-name", false, "accept a certificate for any host name if --redis-tls-ca has signed it")
 	cmd.Flags().AddFlagSet(f)
 	return r
+}
+
+// defaultRedisPassword returns the password for a URL that has none.
+func defaultRedisPassword(flags *pflag.FlagSet) string {
+	return cmp.Or(flags.Lookup("redis-password").Value.String(), os.Getenv("REDISCLI_AUTH"))
 }
 
 // connectAndLimitMemory connects to the Redis server at url, and limits the memory of the process.
@@ -59,7 +69,7 @@ func (r *redisFlags) connectAndLimitMemory(ctx context.Context, url string, time
 	if err := setFlagsFromEnv(r.flags); err != nil {
 		return nil, err
 	}
-	endpoint, err := rediscopy.ParseURL(url, cmp.Or(r.password, os.Getenv("REDISCLI_AUTH")))
+	endpoint, err := rediscopy.ParseURL(url, defaultRedisPassword(r.flags))
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
@@ -68,6 +78,10 @@ func (r *redisFlags) connectAndLimitMemory(ctx context.Context, url string, time
 	switch {
 	case err != nil:
 		return nil, usagef("%s", strings.ReplaceAll(err.Error(), "--tls-", "--redis-tls-"))
+	case r.skipName && r.tls.ca == "":
+		return nil, usagef("--redis-tls-skip-name needs --redis-tls-ca, because anybody can get a certificate from a public CA")
+	case endpoint.TLS && r.skipName:
+		rediscopy.SkipNameCheck(config)
 	case endpoint.TLS:
 		config = cmp.Or(config, &tls.Config{})
 	case config != nil:
@@ -93,4 +107,32 @@ func checkTransferFlags(cmd *cobra.Command, arg string, onlyForFiles, onlyForRed
 		}
 	}
 	return err
+}
+
+// warnIfDestinationHasKeys warns if findKey finds a key at the destination of a copy. The search may have to read
+// all keys, so it is cancelled after a fifth of the request timeout.
+func warnIfDestinationHasKeys(
+	ctx context.Context, out *output, destination string, timeout time.Duration, findKey func(context.Context) (string, error),
+) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	// A deadline would be sent to the nodes, which would treat its expiry as a timeout of their peers.
+	timer := time.AfterFunc(timeout/5, cancel)
+	defer timer.Stop()
+	switch key, err := findKey(ctx); {
+	case key != "":
+		out.notef("warning: %s already has keys, such as %s; the copy overwrites those of the same name even if they are newer, "+
+			"and brings back those that were deleted there", destination, quoteExampleKey(key))
+	case err != nil && ctx.Err() != nil:
+		out.notef("not checked: whether %s already has such keys (the search took too long; a higher --timeout extends it)", destination)
+	case err != nil:
+		out.notef("not checked: whether %s already has such keys (%v)", destination, err)
+	}
+}
+
+// printNotes prints the findings of a check of Redis.
+func printNotes(out *output, notes []string) {
+	for _, note := range notes {
+		out.notef("%s", note)
+	}
 }

@@ -28,36 +28,9 @@ func canSkipRedis() bool {
 	return err != nil && os.Getenv("CI") == ""
 }
 
-// launchRedis starts a server on loopback and waits until it listens. An address in args stands for its port.
-func launchRedis(dir string, cleanUp func(func()), args []string) (addr string, err error) {
-	addr, err = freeAddr()
-	if err != nil {
-		return "", err
-	}
-	server := exec.Command("redis-server", "--bind", "127.0.0.1", "--save", "")
-	server.Dir = dir
-	for _, arg := range append([]string{"--port", addr}, args...) {
-		server.Args = append(server.Args, strings.TrimPrefix(arg, "127.0.0.1:"))
-	}
-	if err := server.Start(); err != nil {
-		return "", err
-	}
-	cleanUp(func() {
-		server.Process.Kill()
-		server.Wait()
-	})
-	began := time.Now()
-	for tick := time.Tick(20 * time.Millisecond); time.Since(began) < patience; <-tick {
-		if conn, err := net.Dial("tcp", addr); err == nil {
-			return addr, conn.Close()
-		}
-	}
-	return "", errors.New("redis-server does not listen")
-}
-
 // redisScriptCommand implements "redis NAME ARG...", which starts a server and sets $NAME to its address.
 func redisScriptCommand(ts *testscript.TestScript, _ bool, args []string) {
-	addr, err := launchRedis(ts.MkAbs("."), ts.Defer, args[1:])
+	addr, err := launchRedisProgram("redis-server", ts.MkAbs("."), ts.Defer, args[1:])
 	ts.Check(err)
 	ts.Setenv(args[0], addr)
 }
@@ -66,11 +39,7 @@ func startRedis(t *testing.T, args ...string) *redis.Client {
 	if canSkipRedis() {
 		t.Skip("redis-server is not installed")
 	}
-	addr, err := launchRedis(t.TempDir(), t.Cleanup, args)
-	require.NoError(t, err)
-	c := redis.NewClient(&redis.Options{Addr: addr, Protocol: 2, ReadTimeout: patience})
-	t.Cleanup(func() { c.Close() })
-	return c
+	return startRedisProgram(t, "redis-server", args)
 }
 
 func redisURL(c *redis.Client) string { return "redis://" + c.Options().Addr }
@@ -263,6 +232,7 @@ func TestRedisCluster(t *testing.T) {
 	runTransfer(t, from, 0, "export", redisURL(nodes[0]))
 	to := listeningNode(t, kvstore.LastWriterWins)
 	require.Contains(t, runTransfer(t, to, 0, "import", redisURL(nodes[1])), "24 imported")
+	require.Contains(t, runTransfer(t, from, 0, "export", redisURL(nodes[1]), "--verify"), "24 equal, 0 different")
 	require.Equal(t, runTransfer(t, from, 0, "scan"), runTransfer(t, to, 0, "scan"))
 }
 

@@ -70,6 +70,13 @@ func quoteExampleKey(key string) string {
 	return kvstore.QuoteKey(key)
 }
 
+func quoteExampleKeys(keys []string) (quoted []string) {
+	for _, key := range keys {
+		quoted = append(quoted, quoteExampleKey(key))
+	}
+	return quoted
+}
+
 func (p *refusalReport) summaryFor(reason string) *refusalSummary {
 	pattern := reasonDetails.ReplaceAllString(reason, "")
 	if i := slices.IndexFunc(p.summaries, func(s *refusalSummary) bool { return s.pattern == pattern }); i >= 0 {

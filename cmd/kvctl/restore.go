@@ -46,9 +46,9 @@ func restoreCommand(out *output) *cobra.Command {
 			if err := kvstore.Restore(dir, expandBackupSets(sources), &o); err != nil {
 				return err
 			}
-			serve := fmt.Sprintf("kvctl serve --dir %q", dir)
+			serve := fmt.Sprintf("kvctl serve --dir %s", quoteForAdvice(dir))
 			if o.Cluster != "" {
-				serve += fmt.Sprintf(" --cluster %q", o.Cluster)
+				serve += fmt.Sprintf(" --cluster %s", quoteForAdvice(o.Cluster))
 			}
 			return out.printResult(jsonObject{"dir": dir}, "restored; start it with: "+serve)
 		},
@@ -146,15 +146,20 @@ that of 'backup --keep' for the newest backup of each node.`,
 		if dir != "" && len(args) == 0 {
 			args = []string{dir}
 		}
+		if dir != "" && !slices.Contains(args, dir) {
+			return usagef("--dir and the arguments name different directories; give all of them as arguments")
+		}
 		if len(args) == 0 || maxAge < 0 {
 			return usagef("name a checkpoint or the --dir of a node, or several, and no --max-age below 0")
 		}
 		if len(args) == 1 && backupDirsAt(args[0]) == nil {
+			warnOfIgnoredFlags(cmd, out, "for an archive", "before", "cold-dir")
 			return checkArchive(ctx, out, &access, args[0], maxAge, r)
 		}
 		if compare {
 			return usagef("--compare is for the URL of an archive")
 		}
+		warnOfIgnoredFlags(cmd, out, "for a directory", flagNames(access.flags)...)
 		dirs := expandBackupSets(args)
 		if len(args) == 1 {
 			dirs = backupDirsAt(args[0])

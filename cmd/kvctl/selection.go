@@ -20,6 +20,9 @@ const groupMarker = "\xff"
 // minGroupSearchTime is the shortest timeout for checking whether --prefix also matches the name of a key group.
 const minGroupSearchTime = time.Second
 
+// nameSeparators are the characters that usually end one part of a name.
+const nameSeparators = "/:"
+
 // A selection holds the flags that choose the keys of scan, export, undo and del.
 type selection struct {
 	// prefix is the start of the keys or, with --group, of the names in that group.
@@ -28,6 +31,8 @@ type selection struct {
 	// searchAllGroups removes the timeout from the check of whether the prefix also matches the name of a key
 	// group.
 	searchAllGroups bool
+	// groupNeedsAll is set if the command selects a whole group only with --all.
+	groupNeedsAll bool
 }
 
 func addSelectionFlags(cmd *cobra.Command) *selection {
@@ -43,6 +48,11 @@ func (s *selection) validate() error {
 		return usagef("--group-prefix cannot be combined with --group or a prefix; run the command once for each")
 	}
 	return nil
+}
+
+// selectPrefix returns the selection of the keys that begin with prefix.
+func selectPrefix(prefix string) *selection {
+	return &selection{prefix: prefix, group: new(groupFlag), groupPrefix: new(groupFlag)}
 }
 
 // selectsKeyGroups reports whether only keys of groups are selected.
@@ -83,18 +93,30 @@ func (s *selection) scan(
 		}
 		began := time.Now()
 		failed := false
+		isEmpty := true
 		for it, err := range r.newRetrier(out).scan(ctx, kv, level, prefix, after, opts...) {
 			if err == nil && s.groupPrefix.given && !groupHasPrefix(it.Key, string(s.groupPrefix.Group)) {
 				continue
 			}
 			failed = failed || err != nil
+			isEmpty = false
 			if !yield(it, err) {
 				return
 			}
 		}
-		if !failed && !s.selectsKeyGroups() && s.prefix != "" {
-			s.warnIfPrefixMatchesGroup(ctx, kv, out, time.Since(began), level, kvstore.Prefix(groupScanPrefix), kvstore.KeysOnly)
+		if isEmpty && after == "" {
+			s.warnIfPattern(out)
 		}
+		if !failed && !s.selectsKeyGroups() && s.prefix != "" {
+			s.warnIfPrefixMatchesGroup(ctx, kv, out, time.Since(began), level, groupScanPrefix)
+		}
+	}
+}
+
+// warnIfPattern explains why nothing was selected, if the selection has a wildcard.
+func (s *selection) warnIfPattern(out *output) {
+	if strings.ContainsAny(s.String(), wildcards) {
+		out.notef("there are no keys %v; a prefix is not a pattern, so leave out any wildcard", s)
 	}
 }
 
@@ -135,8 +157,14 @@ func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (gro
 // groups. Groups have no index, so this takes a second scan, which stops at the first match. Its timeout, if any,
 // grows with scanTime, the duration of the first scan.
 func (s *selection) warnIfPrefixMatchesGroup(
-	ctx context.Context, kv kvstore.KV, out *output, scanTime time.Duration, opts ...kvstore.ScanOption,
+	ctx context.Context, kv kvstore.KV, out *output, scanTime time.Duration, level kvstore.Consistency, groupScanPrefix string,
 ) {
+	for _, group := range s.groupsNamedByPrefix() {
+		if groupExists(ctx, kv, group, level) {
+			s.warnPrefixSkipsGroup(out, group)
+			return
+		}
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if !s.searchAllGroups {
@@ -145,22 +173,39 @@ func (s *selection) warnIfPrefixMatchesGroup(
 		timer := time.AfterFunc(max(minGroupSearchTime, scanTime/10), cancel)
 		defer timer.Stop()
 	}
-	for it, err := range kv.Scan(ctx, opts...) {
+	for it, err := range kv.Scan(ctx, level, kvstore.Prefix(groupScanPrefix), kvstore.KeysOnly) {
 		if err != nil && !errors.Is(err, kvstore.ErrDataLoss) {
-			out.notef("any groups that begin with %q are left out; --group-prefix selects them", s.prefix)
+			out.notef("any groups that begin with %q are left out; --group selects one group, and --group-prefix all of them", s.prefix)
 			return
 		}
 		if groupHasPrefix(it.Key, s.prefix) {
-			s.warnPrefixSkipsGroups(out, it.Key)
+			group, _, _ := kvstore.SplitKey(it.Key)
+			s.warnPrefixSkipsGroup(out, group)
 			return
 		}
 	}
 }
 
-// warnPrefixSkipsGroups tells the user that s.prefix has left out groups, with the group of key as an example.
-func (s *selection) warnPrefixSkipsGroups(out *output, key string) {
-	example, _, _ := kvstore.SplitKey(key)
-	out.notef("the keys of groups such as %q are left out; select them with --group-prefix %q", example, s.prefix)
+// groupsNamedByPrefix returns the groups that the user may have meant by s.prefix.
+func (s *selection) groupsNamedByPrefix() []kvstore.Group {
+	return slices.Compact([]kvstore.Group{kvstore.Group(s.prefix), kvstore.Group(strings.TrimRight(s.prefix, nameSeparators))})
+}
+
+// warnPrefixSkipsGroup tells the user that s.prefix has left out a group. It advises --group-prefix only for a prefix
+// that ends with a separator, because "sessions/ann" would also select the group "sessions/anna".
+func (s *selection) warnPrefixSkipsGroup(out *output, group kvstore.Group) {
+	all := ""
+	if s.groupNeedsAll {
+		all = " --all"
+	}
+	switch {
+	case slices.Contains(s.groupsNamedByPrefix(), group):
+		out.notef("the keys of all groups are left out; select the group of that name with --group %s%s", quoteForAdvice(string(group)), all)
+	case strings.TrimRight(s.prefix, nameSeparators) != s.prefix:
+		out.notef("the keys of groups such as %q are left out; select them with --group-prefix %s", group, quoteForAdvice(s.prefix))
+	default:
+		out.notef("the keys of groups such as %q are left out; to select a group, give its whole name as --group", group)
+	}
 }
 
 // groupHasPrefix reports whether key belongs to a group whose name begins with prefix.

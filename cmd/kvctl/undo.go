@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/cmd/kvctl/internal/records"
 )
@@ -23,7 +24,11 @@ func undoCommand(out *output) *cobra.Command {
 
 Keys that were written between the two times get their earlier value again, or
 are deleted, while the cluster serves. That includes counters, sets and maps.
-Keys that have changed since are listed and skipped. It is safe to repeat.`,
+Keys that have changed since are listed and skipped. The users' own writes in the
+period are reverted too, including logouts and deletion requests.
+
+Repeat an undo only with the fixed times that it prints. A time such as 15m means
+a later period in each run, so a second run could revert the first.`,
 		Example: `  kvctl undo --from $ARCHIVE --since $DEPLOYED --until $STOPPED --prefix cart/ --dry-run
   kvctl undo --from $ARCHIVE --since $DEPLOYED --until $STOPPED --group-prefix sessions/`,
 	}
@@ -39,7 +44,7 @@ Keys that have changed since are listed and skipped. It is safe to repeat.`,
 	selected := addSelectionFlags(cmd)
 	dry := f.Bool("dry-run", false, "only list what it would do")
 	access.addFlags(f)
-	return withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, _ []string) error {
+	return withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, _ []string) (err error) {
 		switch err := selected.validate(); {
 		case err != nil:
 			return err
@@ -48,6 +53,19 @@ Keys that have changed since are listed and skipped. It is safe to repeat.`,
 		case since.IsZero() || until.IsZero():
 			return usagef("give both --since and --until, each as a time or as how long ago; 0s is now")
 		}
+		if now := time.Now(); until.After(now) {
+			until = now
+		}
+		period := map[string]string{"since": since.UTC().Format(time.RFC3339Nano), "until": until.UTC().Format(time.RFC3339Nano)}
+		// A run that is killed prints no summary, so the times come first as well.
+		out.notef("the period is from %s to %s", period["since"], period["until"])
+		defer func() {
+			if *dry && err == nil {
+				out.nextCommand = commandAfterDryRun(cmd, period)
+			} else if exitCode(err) != exitInvalid {
+				out.printToStderr(period, fmt.Sprintf("to repeat this undo, use --since %s --until %s", period["since"], period["until"]))
+			}
+		}()
 		opened, err := access.openArchive(ctx, "--from", *from)
 		if err != nil {
 			return err
@@ -68,22 +86,37 @@ Keys that have changed since are listed and skipped. It is safe to repeat.`,
 		if err != nil && done == nil {
 			return err
 		}
-		isOmitted := func(u backup.Undone) bool {
-			return !selected.selectsKeyGroups() && !strings.HasPrefix(u.Key, selected.prefix)
+		if len(done) == 0 {
+			selected.warnIfPattern(out)
 		}
-		if i := slices.IndexFunc(done, isOmitted); i >= 0 {
-			selected.warnPrefixSkipsGroups(out, done[i].Key)
-			done = slices.DeleteFunc(done, isOmitted)
-		}
+		done = dropUnselectedGroups(out, selected, done)
 		return cmp.Or(err, printUndoResults(out, selected.group, done, *dry))
 	})
+}
+
+// dropUnselectedGroups removes the keys of the groups that a prefix has left out, and warns about them.
+func dropUnselectedGroups(out *output, selected *selection, done []backup.Undone) (kept []backup.Undone) {
+	var example kvstore.Group
+	for _, u := range done {
+		if selected.selectsKeyGroups() || strings.HasPrefix(u.Key, selected.prefix) {
+			kept = append(kept, u)
+		} else if group, _, _ := kvstore.SplitKey(u.Key); example == "" || slices.Contains(selected.groupsNamedByPrefix(), group) {
+			example = group
+		}
+	}
+	if example != "" {
+		selected.warnPrefixSkipsGroup(out, example)
+	}
+	return kept
 }
 
 // printUndoResults prints a line for each key to stdout, and the totals to stderr.
 func printUndoResults(out *output, group *groupFlag, done []backup.Undone, dry bool) error {
 	w := bufio.NewWriter(out.stdout)
 	counts := map[backup.Action]int{}
+	var changed keyCount
 	for _, u := range done {
+		changed.add(u.Key)
 		counts[u.Action]++
 		out.print(w, struct {
 			records.Object
@@ -93,6 +126,7 @@ func printUndoResults(out *output, group *groupFlag, done []backup.Undone, dry b
 			u.Action, group.displayKey(u.Key), u.Why)))
 	}
 	err := w.Flush()
+	changed.printIfGrouped(out)
 	text := fmt.Sprintf("%d restored, %d deleted, %d skipped", counts[backup.Restored], counts[backup.Deleted], counts[backup.Skipped])
 	if dry {
 		text = "dry run, nothing was written; the result would be " + text

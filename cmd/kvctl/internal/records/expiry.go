@@ -134,7 +134,8 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 			r.scanner.warn(fmt.Sprintf("the field %q is left out (an expiry must be a time with its zone, or a Unix time)", field.name))
 			continue
 		case expires.IsZero() && ttl == 0:
-			r.scanner.warn(fmt.Sprintf("a %s of 0 is left out, so the record does not expire by it", field.name))
+			r.scanner.warn(fmt.Sprintf("a %s of 0 is left out, so the record does not expire by it "+
+				"(if 0 means that it is about to expire, as in Redis, write -2)", field.name))
 			continue
 		case isNamed:
 		case isThirdPartyExpiryField(field.name):

@@ -111,3 +111,17 @@ func TestRedisFilesAreRecognized(t *testing.T) {
 	}
 	require.Equal(t, "REDIS2024=1", summary(strings.NewReader("REDIS2024,1\n"), Options{}))
 }
+
+func TestEditedContentIsReported(t *testing.T) {
+	set, err := EncodeSet([]string{"tea"})
+	require.NoError(t, err)
+	for _, format := range []Format{JSONL, CSV} {
+		var file bytes.Buffer
+		w := NewWriterWithColumns(&file, format, Columns{Content: true})
+		require.NoError(t, errors.Join(w.Write(Record{Key: "a", Value: set}), w.Flush()))
+		_, err = readFirst(strings.Replace(file.String(), `"tea"`, `"\u0074ea"`, 1), Options{Strict: true})
+		require.NoError(t, err)
+		_, err = readFirst(strings.Replace(file.String(), `"tea"`, `"milk"`, 1), Options{Strict: true})
+		require.ErrorContains(t, err, `"content" differs`)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"strconv"
 	"strings"
 
@@ -60,6 +61,9 @@ func (r *Reader) setValue(rec *Record, f rawFields) error {
 	if IsEncodedState(content) {
 		// The value is already an encoded CRDT state, as written by kvctl export. The fields "type" and "content"
 		// only describe that state, so ignore them.
+		if f.hasEditedContent(content) {
+			r.scanner.warn(`the field "content" differs from the value, and is left out (to import it, remove the value)`)
+		}
 		rec.Value = content
 		return nil
 	}
@@ -83,6 +87,21 @@ func (r *Reader) setValue(rec *Record, f rawFields) error {
 		}
 	}
 	return err
+}
+
+// hasEditedContent reports whether the field "content" describes something else than the encoded state does.
+func (f rawFields) hasEditedContent(state string) bool {
+	if f["content"] == "" {
+		return false
+	}
+	given, _ := f.decodeField("content") // Content that cannot be decoded counts as edited.
+	_, described := describeValue(state, JSONL)
+	if given == described || described == "" {
+		return false
+	}
+	// Another program may have reformatted the JSON.
+	var a, b any
+	return json.Unmarshal([]byte(given), &a) != nil || json.Unmarshal([]byte(described), &b) != nil || !reflect.DeepEqual(a, b)
 }
 
 // IsEncodedState is like crdt.Encoded, but does not copy a long value.

@@ -7,6 +7,7 @@ package rediscopy
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -23,6 +24,7 @@ import (
 var (
 	ErrDenied      = errors.New("access denied")
 	ErrUnavailable = errors.New("unavailable")
+	ErrDataLoss    = errors.New("data is lost")
 )
 
 var errKeyDenied = errors.New("the Redis user has no permission for the key")
@@ -35,6 +37,10 @@ type Client struct {
 	endpoint Endpoint
 	// redis is a *redis.Client or a *redis.ClusterClient.
 	redis redis.UniversalClient
+	// isReplica is set if the server called itself a replica when the client connected.
+	isReplica bool
+	// evictions holds the number of keys that each server had evicted when CheckTarget ran, by address.
+	evictions map[string]int64
 }
 
 // Dial connects to a server, and to the rest of its cluster if it is part of one. A nil tlsConfig disables TLS.
@@ -64,6 +70,22 @@ func Dial(ctx context.Context, e Endpoint, tlsConfig *tls.Config, timeout time.D
 	return c, nil
 }
 
+// SkipNameCheck makes config verify the chain of the server's certificate but not its host name, as redis-cli does.
+func SkipNameCheck(config *tls.Config) {
+	// This turns off only the built-in verification, which always includes the name.
+	config.InsecureSkipVerify = true
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		o := x509.VerifyOptions{Roots: config.RootCAs, Intermediates: x509.NewCertPool()}
+		for _, certificate := range state.PeerCertificates[1:] {
+			o.Intermediates.AddCert(certificate)
+		}
+		if _, err := state.PeerCertificates[0].Verify(o); err != nil {
+			return &tls.CertificateVerificationError{UnverifiedCertificates: state.PeerCertificates, Err: err}
+		}
+		return nil
+	}
+}
+
 // Close closes all connections.
 func (c *Client) Close() { c.redis.Close() }
 
@@ -71,7 +93,9 @@ func (c *Client) Close() { c.redis.Close() }
 func (c *Client) detectCluster(ctx context.Context) (bool, error) {
 	hello, err := c.redis.Do(ctx, "hello", 2).Slice()
 	if !isErrorReply(err) {
-		return slices.Contains(hello, any("cluster")), err
+		isCluster := slices.Contains(hello, any("cluster"))
+		c.isReplica = !isCluster && slices.Contains(hello, any("replica"))
+		return isCluster, err
 	}
 	if err := c.redis.Ping(ctx).Err(); err != nil {
 		return false, err
@@ -112,8 +136,11 @@ func (c *Client) explain(err error) error {
 		err = fmt.Errorf("%w: %s; give the user and password in the URL, or the password as $KVSTORE_REDIS_PASSWORD", ErrDenied, text)
 	case redis.IsPermissionError(err):
 		err = fmt.Errorf("%w: %s", ErrDenied, text)
+	case errors.As(err, new(x509.HostnameError)):
+		err = fmt.Errorf("%w: %s; use a host name that the certificate is for, or give its CA as --redis-tls-ca "+
+			"and add --redis-tls-skip-name", ErrDenied, text)
 	case badCertificate:
-		err = fmt.Errorf("%w: %s; use a host name that the certificate is for, and give its CA as --redis-tls-ca", ErrDenied, text)
+		err = fmt.Errorf("%w: %s; give the CA that signed the certificate as --redis-tls-ca", ErrDenied, text)
 	case redis.IsLoadingError(err), redis.IsClusterDownError(err), redis.IsTryAgainError(err):
 		err = fmt.Errorf("%w: %s", ErrUnavailable, text)
 	case isErrorReply(err):

@@ -53,3 +53,29 @@ func FuzzParseStrings(f *testing.F) {
 		require.Equal(t, []string{text, ""}, got)
 	})
 }
+
+func FuzzWithoutPassword(f *testing.F) {
+	for _, url := range []string{"redis://h", "redis://hush@h/1", "rediss://ann:hu:s@h@h:1", "redis://:hush@h", "redis://ann:@h"} {
+		f.Add(url, "")
+		f.Add(url, "other")
+	}
+	f.Fuzz(func(t *testing.T, url, password string) {
+		want, err := ParseURL(url, password)
+		if err != nil {
+			return
+		}
+		url, _ = WithoutPassword(url, password)
+		got, err := ParseURL(url, "")
+		require.NoError(t, err)
+		want.Password = ""
+		require.Equal(t, want, got)
+	})
+}
+
+func FuzzParsePairs(f *testing.F) {
+	f.Add("# Keyspace\r\ndb0:keys=1,expires=0\r\nrole:slave")
+	f.Fuzz(func(t *testing.T, info string) {
+		pairs := parsePairs(info+"\r\nrole:master\r\n", "\n", ":")
+		require.Equal(t, "master", pairs["role"])
+	})
+}

@@ -22,6 +22,8 @@ const (
 	guessedElementBytes    = 64
 	// maxAttempts limits how often a key is read if it keeps changing.
 	maxAttempts = 32
+	// ttlOfMissingKey is the TTL that Redis reports for a key or a field that does not exist.
+	ttlOfMissingKey = -2
 )
 
 // readCommands maps each supported type to the commands that return a value's length and its content.
@@ -36,9 +38,14 @@ var readCommands = map[string]struct{ length, content string }{
 type reader struct {
 	redis  redis.UniversalClient
 	limits Limits
-	chunks chan<- []result
+	emit   func([]result)
+	found  *Findings
+	// fieldCheck says how the reader treats hashes, whose fields may expire.
+	fieldCheck fieldCheck
+	// uncheckedHashes holds the hashes that wait for checkFieldExpiries.
+	uncheckedHashes []uncheckedHash
 
-	// results buffers records and refusals until flush sends them on the chunks channel.
+	// results buffers records and refusals until flush passes them to emit.
 	results []result
 	// retry holds the keys that must be read again.
 	retry []key
@@ -49,6 +56,12 @@ type key struct {
 	name, kind string
 	// replyBytes is the memory to reserve for the value.
 	replyBytes int
+	// elements is the length of a set or hash.
+	elements int64
+}
+
+func (c *Client) newReader(ctx context.Context, o ReadOptions, found *Findings, emit func([]result)) *reader {
+	return &reader{redis: c.redis, limits: o.Limits, emit: emit, found: found, fieldCheck: c.chooseFieldCheck(ctx, o, found)}
 }
 
 func (r *reader) readKeys(ctx context.Context, names []string) error {
@@ -145,6 +158,7 @@ func (r *reader) readLengths(ctx context.Context, keys []key) ([]key, error) {
 		case n > limit/minElementBytes:
 			r.refuse(k, records.ErrValueTooLarge)
 		default:
+			k.elements = n
 			k.replyBytes = min(max(k.replyBytes, guessedCollectionBytes+int(n)*guessedElementBytes), r.maxReplyBytes())
 			kept = append(kept, k)
 		}
@@ -190,14 +204,13 @@ func (r *reader) readValues(ctx context.Context, keys []key) error {
 			return err
 		}
 	}
-	return nil
+	return r.checkFieldExpiries(ctx)
 }
 
 // appendResultFromReplies turns the replies for k into a record or a refusal, and appends that to r.results. If the value needs
 // more memory than was reserved, it adds k to r.retry instead. The TTL counts from sent, the time of the request.
 // convert returns any error from Redis.
 func (r *reader) appendResultFromReplies(ctx context.Context, k key, read *keyReadCommands, sent time.Time) error {
-	const ttlOfMissingKey = -2
 	err := cmp.Or(read.value.Err(), read.ttl.Err())
 	if err != nil || read.ttl.Val() == ttlOfMissingKey {
 		return err
@@ -207,6 +220,7 @@ func (r *reader) appendResultFromReplies(ctx context.Context, k key, read *keyRe
 		record.Expires = time.Unix(sent.Unix()+ttl/1000, int64(sent.Nanosecond())+ttl%1000*1e6)
 	}
 	var reason error
+	var elements []string
 	switch size := read.collection.size; {
 	case k.kind == "string":
 		record.Value = read.value.(*redis.StringCmd).Val()
@@ -220,7 +234,8 @@ func (r *reader) appendResultFromReplies(ctx context.Context, k key, read *keyRe
 		r.retry = append(r.retry, k)
 		return nil
 	default:
-		elements, ok := parseStrings(read.collection.text.String())
+		var ok bool
+		elements, ok = parseStrings(read.collection.text.String())
 		if !ok {
 			// The reply is an error or a cluster redirection, which go-redis does not handle in a raw reply. Repeat
 			// the command and let go-redis parse the reply.
@@ -236,10 +251,21 @@ func (r *reader) appendResultFromReplies(ctx context.Context, k key, read *keyRe
 		r.refuse(k, reason)
 	case len(record.Value) > r.limits.ValueBytes:
 		r.refuse(k, records.ErrValueTooLarge)
+	case k.kind == "hash" && r.fieldCheck == refuseAllHashes:
+		r.refuse(k, errFieldsUnchecked)
+	case k.kind == "hash" && r.fieldCheck == askEachHash:
+		r.uncheckedHashes = append(r.uncheckedHashes, uncheckedHash{k, record, elements, read.ttl.Val()})
 	default:
-		r.results = append(r.results, result{record: record})
+		r.accept(k, record)
 	}
 	return nil
+}
+
+func (r *reader) accept(k key, record records.Record) {
+	if k.kind != "string" && k.elements > LargeElements {
+		r.found.Large.Add(k.name)
+	}
+	r.results = append(r.results, result{record: record})
 }
 
 // encodeCollection encodes the members of a set, or the alternating names and values of a hash.
@@ -279,12 +305,12 @@ func (r *reader) handleError(k key, err error) error {
 }
 
 func (r *reader) refuse(k key, reason error) {
-	r.results = append(r.results, result{err: &records.Refusal{Key: k.name, Reason: reason.Error()}})
+	r.results = append(r.results, result{err: &records.Refusal{Key: k.name, Reason: reason.Error()}, reason: reason, kind: k.kind})
 }
 
 func (r *reader) flush() {
 	if len(r.results) > 0 {
-		r.chunks <- r.results
+		r.emit(r.results)
 		r.results = make([]result, 0, len(r.results))
 	}
 }

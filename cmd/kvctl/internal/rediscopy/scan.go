@@ -1,12 +1,11 @@
 package rediscopy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"iter"
-	"regexp"
-	"strconv"
 	"strings"
 	"sync"
 
@@ -18,12 +17,25 @@ import (
 // scanCount is the number of keys that one SCAN examines.
 const scanCount = 1000
 
-var (
-	globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, `]`, `\]`)
-	// keyspaceLine matches one line of INFO keyspace. It captures the database number, the number of keys, and the
-	// number of hashes with expiring fields, if there are any.
-	keyspaceLine = regexp.MustCompile(`(?m)^db(\d+):keys=(\d+)(?:.*subexpiry=([1-9]\d*))?`)
-)
+// LargeElements is the number of elements above which a set or hash is slow in kvstore.
+const LargeElements = 1000
+
+var globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, `]`, `\]`)
+
+// ReadOptions says which keys to read, and which of them to refuse.
+type ReadOptions struct {
+	Prefix string
+	Limits Limits
+	// DropFieldExpiry accepts hashes whose fields have their own expiries.
+	DropFieldExpiry bool
+}
+
+// Findings holds the risks that were noticed while keys were read.
+type Findings struct {
+	// Large counts the sets and hashes with more than LargeElements elements.
+	Large Tally
+	Notes []string
+}
 
 // Limits holds the sizes beyond which a key is refused.
 type Limits struct{ KeyBytes, ValueBytes int }
@@ -32,11 +44,15 @@ type Limits struct{ KeyBytes, ValueBytes int }
 type result struct {
 	record records.Record
 	err    error
+	// reason is the cause of a refusal, and kind is the Redis type of the refused key, if that is known.
+	reason error
+	kind   string
 }
 
-// Records iterates over the keys that begin with prefix. It yields a *records.Refusal for a key that kvstore cannot
-// hold, and ends after any other error. It reads ahead while the caller stores the records.
-func (c *Client) Records(ctx context.Context, prefix string, limits Limits) iter.Seq2[records.Record, error] {
+// Records iterates over the keys that begin with o.Prefix. It yields a *records.Refusal for a key that kvstore cannot
+// hold, and ends after any other error. It reads ahead while the caller stores the records. The caller may read
+// found once the iteration has ended.
+func (c *Client) Records(ctx context.Context, o ReadOptions, found *Findings) iter.Seq2[records.Record, error] {
 	return func(yield func(records.Record, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		// The goroutine below sends batches of records on chunks, and closes it when the scan ends. The buffer lets
@@ -44,10 +60,14 @@ func (c *Client) Records(ctx context.Context, prefix string, limits Limits) iter
 		chunks := make(chan []result, 1)
 		go func() {
 			defer close(chunks)
-			r := reader{redis: c.redis, limits: limits, chunks: chunks}
-			if err := r.scan(ctx, globEscaper.Replace(prefix)+"*"); err != nil {
-				err = fmt.Errorf("the import is incomplete, and is safe to run again: %w", c.explain(err))
-				chunks <- []result{{err: err}}
+			r := c.newReader(ctx, o, found, func(chunk []result) { chunks <- chunk })
+			err := c.explain(c.scan(ctx, o.Prefix, r.readKeys))
+			if err == nil {
+				// A replica may have lost its link during the scan.
+				_, err = c.CheckReplica(ctx)
+			}
+			if err != nil {
+				chunks <- []result{{err: fmt.Errorf("the import is incomplete, and is safe to run again: %w", err)}}
 			}
 		}()
 		defer func() {
@@ -65,21 +85,39 @@ func (c *Client) Records(ctx context.Context, prefix string, limits Limits) iter
 	}
 }
 
-// scan reads the matching keys of the server, or of each primary of a cluster in turn.
-func (r *reader) scan(ctx context.Context, pattern string) error {
-	nodes, err := primaries(ctx, r.redis)
+// FindKey returns a key that begins with prefix, or "".
+func (c *Client) FindKey(ctx context.Context, prefix string) (found string, err error) {
+	errFound := errors.New("found a key")
+	err = c.scan(ctx, prefix, func(_ context.Context, names []string) error {
+		if found = cmp.Or(names...); found != "" {
+			return errFound
+		}
+		return nil
+	})
+	if err == errFound {
+		return found, nil
+	}
+	return "", c.explain(err)
+}
+
+// A pageVisitor receives the keys of one reply to SCAN.
+type pageVisitor func(ctx context.Context, names []string) error
+
+// scan lists the keys with the prefix on the server, or on each primary of a cluster in turn.
+func (c *Client) scan(ctx context.Context, prefix string, visit pageVisitor) error {
+	nodes, err := primaries(ctx, c.redis)
 	if err != nil {
 		return err
 	}
 	for _, node := range nodes {
-		if err := r.scanNode(ctx, node, pattern); err != nil {
+		if err := scanNode(ctx, node, globEscaper.Replace(prefix)+"*", visit); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *reader) scanNode(ctx context.Context, node *redis.Client, pattern string) error {
+func scanNode(ctx context.Context, node *redis.Client, pattern string, visit pageVisitor) error {
 	// Use one connection for the whole scan. After a restart or a failover, a new connection would reach a
 	// different Redis process, on which the old cursor would silently skip keys.
 	conn := node.Conn()
@@ -87,7 +125,7 @@ func (r *reader) scanNode(ctx context.Context, node *redis.Client, pattern strin
 	for cursor := uint64(0); ctx.Err() == nil; {
 		keys, next, err := conn.Scan(ctx, cursor, pattern, scanCount).Result()
 		if err == nil {
-			err = r.readKeys(ctx, keys)
+			err = visit(ctx, keys)
 		}
 		if err != nil || next == 0 {
 			return err
@@ -113,20 +151,4 @@ func primaries(ctx context.Context, client redis.UniversalClient) (nodes []*redi
 		err = errors.New("no node of the cluster has slots")
 	}
 	return nodes, err
-}
-
-// DescribeSkippedData describes the data that Records does not see. It returns nothing if the server forbids INFO.
-func (c *Client) DescribeSkippedData(ctx context.Context) (notes []string) {
-	// Ignore the error, because Client.Records makes the same call and reports its failure.
-	nodes, _ := primaries(ctx, c.redis)
-	for _, node := range nodes {
-		for _, m := range keyspaceLine.FindAllStringSubmatch(node.Info(ctx, "keyspace").Val(), -1) {
-			if m[1] != strconv.Itoa(c.endpoint.Database) {
-				notes = append(notes, fmt.Sprintf("the %s keys of database %s are left out; to copy them, end the URL with /%[2]s", m[2], m[1]))
-			} else if m[3] != "" {
-				notes = append(notes, m[3]+" hashes have fields with their own expiry; in kvstore a field lasts as long as its hash")
-			}
-		}
-	}
-	return notes
 }

@@ -28,6 +28,22 @@ func HideCredentials(message string) string {
 	return credentials.ReplaceAllString(message, "$1***@")
 }
 
+// WithoutPassword removes the password from a valid Redis URL, and reports whether it had one. defaultPassword has
+// the same meaning as for ParseURL.
+func WithoutPassword(text, defaultPassword string) (_ string, hadPassword bool) {
+	e, err := ParseURL(text, defaultPassword)
+	at := strings.LastIndexByte(text, '@')
+	if err != nil || at < 0 {
+		return text, false
+	}
+	scheme, userAndPassword, _ := strings.Cut(text[:at], "://")
+	user, password, _ := strings.Cut(userAndPassword, ":")
+	if e.User == "" {
+		return scheme + "://" + text[at+1:], true
+	}
+	return scheme + "://" + user + ":" + text[at:], password != ""
+}
+
 // An Endpoint is the content of a Redis URL.
 type Endpoint struct {
 	Addr           string
