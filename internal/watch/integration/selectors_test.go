@@ -1,4 +1,4 @@
-package kvstore_test
+package integration_test
 
 import (
 	"iter"
