@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"regexp"
 	"slices"
 	"strings"
@@ -107,7 +108,6 @@ func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 		return nil, errors.New(`not an object such as {"key": "a", "value": "b"}`)
 	}
 	f := rawFields{}
-	d := json.NewDecoder(bytes.NewReader(object))
 	if r.options.ValueField == wholeObject {
 		f["value"] = compactJSON(object)
 	}
@@ -115,24 +115,20 @@ func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 	if r.options.fieldForName("key") == "key" {
 		printed = parsePrintedItem(object)
 	}
-	for d.Token(); d.More(); {
-		// The object was validated above, so the decoder cannot fail.
-		var raw json.RawMessage
-		name, _ := d.Token()
-		d.Decode(&raw)
-		field := r.options.fieldForName(name.(string))
+	for name, raw := range objectFields(object) {
+		field := r.options.fieldForName(name)
 		switch {
 		case string(raw) == "null" && expiryFieldForName(field) != "" && r.options.namesExpiryField():
 			// The record has no expiry, but shows that the user has spelled the field's name correctly.
 			f[field] = ""
 		case field != "":
-		case r.options.ValueField == wholeObject && expiryFieldForName(normalizeFieldName(name.(string))) != "":
+		case r.options.ValueField == wholeObject && expiryFieldForName(normalizeFieldName(name)) != "":
 			f[ignoredExpiryField] = ""
 		case printed != nil && name == "group":
 			field = "group"
-		case printed != nil && isItemMetadata(name.(string)):
+		case printed != nil && isItemMetadata(name):
 		case string(raw) != "null" && r.options.ValueField != wholeObject:
-			r.scanner.warn(fmt.Sprintf("the field %.40q is left out%s", name, adviceForIgnoredFields(name.(string))))
+			r.scanner.warn(fmt.Sprintf("the field %.40q is left out%s", name, adviceForIgnoredFields(name)))
 		}
 		if err := f.setFieldFromJSON(field, raw); err != nil {
 			return nil, err
@@ -148,6 +144,53 @@ func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 	return []rawFields{f}, nil
 }
 
+// objectFields iterates over the names and raw values of a valid JSON object. A json.Decoder would validate and copy
+// each value again.
+func objectFields(object []byte) iter.Seq2[string, []byte] {
+	return func(yield func(string, []byte) bool) {
+		for rest := object[1:]; ; {
+			var name, value []byte
+			name, rest = cutJSONValue(rest)
+			value, rest = cutJSONValue(rest)
+			if len(name) == 0 || !yield(unquoteJSON(name), value) {
+				return
+			}
+		}
+	}
+}
+
+// cutJSONValue returns the next name or value in a valid JSON object, and the text after the byte that ends it.
+func cutJSONValue(text []byte) (value, rest []byte) {
+	depth := 0
+	quoted := false
+	for i := 0; i < len(text); i++ {
+		switch c := text[i]; {
+		case c == '\\':
+			i++
+		case c == '"':
+			quoted = !quoted
+		case quoted:
+		case depth == 0 && (c == ':' || c == ',' || c == '}'):
+			return bytes.TrimSpace(text[:i]), text[i+1:]
+		case c == '{' || c == '[':
+			depth++
+		case c == '}' || c == ']':
+			depth--
+		}
+	}
+	return nil, nil
+}
+
+// unquoteJSON returns the content of a valid JSON string.
+func unquoteJSON(raw []byte) string {
+	if bytes.IndexByte(raw, '\\') < 0 && utf8.Valid(raw) {
+		return string(raw[1 : len(raw)-1])
+	}
+	var s string
+	json.Unmarshal(raw, &s)
+	return s
+}
+
 // setFieldFromJSON sets a field from a JSON value. Strings and {"base64": ...} objects yield their content. Any other value
 // is stored as JSON text.
 func (f rawFields) setFieldFromJSON(name string, raw []byte) error {
@@ -156,8 +199,7 @@ func (f rawFields) setFieldFromJSON(name string, raw []byte) error {
 	case twice:
 		return fmt.Errorf("the %s is given twice", name)
 	case raw[0] == '"':
-		var s string
-		json.Unmarshal(raw, &s)
+		s := unquoteJSON(raw)
 		f[name] = s
 		if strings.ContainsRune(s, utf8.RuneError) && hasUnpairedSurrogate(raw) {
 			return fmt.Errorf("the %s has half a surrogate pair, which is not valid Unicode; give bytes in base64", name)
