@@ -95,6 +95,9 @@ with a warning, unless --strict refuses them.
 			err = withConnectionFlags(cmd, args)
 		}
 		if *dryRun && ranToEnd(err) {
+			if name == "" || name == "-" {
+				out.notef("the command below needs the same standard input")
+			}
 			out.nextCommand = commandAfterDryRun(cmd, nil)
 		}
 		return err

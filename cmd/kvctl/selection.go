@@ -33,6 +33,8 @@ type selection struct {
 	searchAllGroups bool
 	// groupNeedsAll is set if the command selects a whole group only with --all.
 	groupNeedsAll bool
+	// readable lists the prefixes to which checkGrant has found the client to be limited, if any.
+	readable []string
 }
 
 func addSelectionFlags(cmd *cobra.Command) *selection {
@@ -140,9 +142,9 @@ func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (gro
 		return groupMarker, nil
 	}
 	prefix := s.prefix + string(s.groupPrefix.Group)
-	coversAll := func(readable string) bool { return strings.HasPrefix(prefix, readable) }
+	s.readable = status.Readable
 	coversPart := func(readable string) bool { return strings.HasPrefix(readable, prefix) }
-	if slices.ContainsFunc(status.Readable, coversAll) {
+	if s.mayReadAll(prefix) {
 		return "", nil
 	}
 	if s.groupPrefix.given && !slices.ContainsFunc(status.Readable, coversPart) {
@@ -153,6 +155,11 @@ func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (gro
 	return "", nil
 }
 
+// mayReadAll reports whether the client's grant covers all keys and groups that begin with prefix.
+func (s *selection) mayReadAll(prefix string) bool {
+	return s.readable == nil || slices.ContainsFunc(s.readable, func(readable string) bool { return strings.HasPrefix(prefix, readable) })
+}
+
 // warnIfPrefixMatchesGroup warns if s.prefix matches the name of a key group, because a prefix scan skips the keys in
 // groups. Groups have no index, so this takes a second scan, which stops at the first match. Its timeout, if any,
 // grows with scanTime, the duration of the first scan.
@@ -160,7 +167,8 @@ func (s *selection) warnIfPrefixMatchesGroup(
 	ctx context.Context, kv kvstore.KV, out *output, scanTime time.Duration, level kvstore.Consistency, groupScanPrefix string,
 ) {
 	for _, group := range s.groupsNamedByPrefix() {
-		if groupExists(ctx, kv, group, level) {
+		// A node would log a forbidden read, and count it towards an alert.
+		if s.mayReadAll(string(group)) && groupExists(ctx, kv, group, level) {
 			s.warnPrefixSkipsGroup(out, group)
 			return
 		}
