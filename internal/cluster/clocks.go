@@ -135,9 +135,6 @@ func (c *Cluster) IsClockWrong() bool { return c.clocks.wrong.Load() }
 // (rule: agreed-expiry).
 func (c *Cluster) NowForExpiry() time.Time { return c.clampToExpiryWatermark(c.agreedWallTime()) }
 
-// AgreedNowForExpiry is the same as NowForExpiry.
-func (c *Cluster) AgreedNowForExpiry() time.Time { return c.NowForExpiry() }
-
 // agreedWallTime returns the corrected wall time, ignoring any clock jump that a majority has not confirmed yet.
 func (c *Cluster) agreedWallTime() time.Time {
 	local := c.life.Clock()

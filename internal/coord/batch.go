@@ -134,7 +134,7 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 		return nil
 	}
 	p.chooseBallot(b)
-	asked := p.coord.cluster.AgreedNowForExpiry()
+	asked := p.coord.cluster.NowForExpiry()
 	err := p.runPaxosPrepare(b)
 	if err == errPreempted {
 		p.recordBallotPreempted(b)
@@ -148,7 +148,7 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 	}
 	b.uncancellable = q.hadCancelledBatch
 	b.began = run.Now()
-	b.now = p.coord.cluster.AgreedNowForExpiry()
+	b.now = p.coord.cluster.NowForExpiry()
 	if err := p.coord.cluster.CheckClockReliableForTTLs(); err != nil {
 		// The calls need the current time to check TTLs. Give up, because this node no longer has a time that it
 		// can trust.

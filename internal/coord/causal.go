@@ -386,7 +386,7 @@ func (c *Coordinator) buildCausalRecord(
 	if w.Mutation != nil {
 		return c.buildMutationRecord(ctx, v, w, set, step, deadline)
 	}
-	now := c.cluster.AgreedNowForExpiry()
+	now := c.cluster.NowForExpiry()
 	seen := w.Seen
 	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.IsExpired(s, now) }
 	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutReproposalsOfSeenValues(set, seen).Siblings, unseen) {

@@ -112,11 +112,11 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 			// condition.
 			return
 		}
-		if conditionClearlyHolds(w, &own.Record, c.cluster.AgreedNowForExpiry) {
+		if conditionClearlyHolds(w, &own.Record, c.cluster.NowForExpiry) {
 			return
 		}
 		set, err := own.Set()
-		refused = err == nil && checkCondition(w, set, siblings.LiveValues(set, c.cluster.AgreedNowForExpiry())) != nil
+		refused = err == nil && checkCondition(w, set, siblings.LiveValues(set, c.cluster.NowForExpiry())) != nil
 	})
 	return refused
 }
@@ -142,13 +142,13 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	if !c.conditionFailsLocally(w) {
 		return c.replicateSessionWrites(ctx, w)
 	}
-	asked := c.cluster.AgreedNowForExpiry()
+	asked := c.cluster.NowForExpiry()
 	got, err := c.GetWithoutCountingRead(ctx, w.Key, Strong)
 	set, decodeErr := got.Set()
 	if err != nil || decodeErr != nil {
 		return c.replicateSessionWrites(ctx, w)
 	}
-	now := c.cluster.AgreedNowForExpiry()
+	now := c.cluster.NowForExpiry()
 	err = checkCondition(w, set, siblings.LiveValues(set, now))
 	switch {
 	case siblings.AllExpired(set, now), siblings.SiblingExpiresBetween(set, asked, now):

@@ -60,7 +60,7 @@ func (c *Coordinator) ConfirmTTLsExpired(ctx context.Context, keys []string, got
 	}
 	// Check expiry against the time on which the cluster's clocks agree, not this node's clock. Otherwise one fast
 	// clock could make the owners expire values early (rule: agreed-expiry).
-	now := c.cluster.AgreedNowForExpiry().UnixMilli()
+	now := c.cluster.NowForExpiry().UnixMilli()
 	confirmations := make([]ttlExpiryVotes, 0, len(expiredIndexes))
 	var all ownerBatches
 	for _, i := range expiredIndexes {

@@ -143,7 +143,7 @@ func (c *Coordinator) forwardToMember(
 	q.Stamp = c.store.Clock.CurrentNonzeroTimestamp()
 	if w.Expires != 0 {
 		// The message carries only a TTL, so convert the absolute expiry.
-		q.TTL = max(time.UnixMilli(w.Expires).Sub(c.cluster.AgreedNowForExpiry()), 1)
+		q.TTL = max(time.UnixMilli(w.Expires).Sub(c.cluster.NowForExpiry()), 1)
 	}
 	head, err := q.AppendHead(nil)
 	if err != nil {

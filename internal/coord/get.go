@@ -425,7 +425,7 @@ func (c *Coordinator) summarizeReadAttempt(
 	}
 	if facts.strong && (out.Causal || out.Deadline != 0) {
 		set, decodeErr := out.Set()
-		facts.expired = decodeErr != nil || siblings.AllExpired(set, c.cluster.AgreedNowForExpiry())
+		facts.expired = decodeErr != nil || siblings.AllExpired(set, c.cluster.NowForExpiry())
 	}
 	return facts, err
 }

@@ -146,7 +146,7 @@ func (c *Coordinator) mutateCausal(ctx context.Context, original *Write) (replic
 	w := *original
 	w.Op = OpUpdate
 	w.Causal = true
-	if set, err := w.priorRead.Set(); err == nil && w.StrictType && holdsEmptyPlainValue(set, c.cluster.AgreedNowForExpiry()) {
+	if set, err := w.priorRead.Set(); err == nil && w.StrictType && holdsEmptyPlainValue(set, c.cluster.NowForExpiry()) {
 		// With StrictType, an empty value is a type error instead of an absent key. Check that here, because the
 		// option is not forwarded to the owner that applies the mutation.
 		return replica.Record{}, errs.FromCRDTError(w.Key, crdt.ErrMalformed)
@@ -191,7 +191,7 @@ func (c *Coordinator) buildMutationRecord(
 		step.dot = dot
 		return dot, c.retiredActorFilter(v, v.Partition(unsafeKeyBytes(w.Key)), &step), nil
 	}
-	now := c.cluster.AgreedNowForExpiry()
+	now := c.cluster.NowForExpiry()
 	if !w.supersededDot.IsZero() {
 		step.renewsDot, err = valuesIncludeMutation(siblings.LiveValues(set, now), w.supersededDot)
 	}

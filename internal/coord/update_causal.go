@@ -138,7 +138,7 @@ func (u *causalUpdate) runUpdateFunc(ctx context.Context, change UpdateFunc, cur
 		}
 		u.lockLease = max(u.lockLease, 2*run.Since(began))
 	}()
-	return change(current, u.coord.cluster.AgreedNowForExpiry())
+	return change(current, u.coord.cluster.NowForExpiry())
 }
 
 // probeFirstOwner starts a liveness probe of the owner that will coordinate a causal write. The probe overlaps with
@@ -245,7 +245,7 @@ func (u *causalUpdate) write(ctx context.Context, seenByUpdate vclock.Set, w *Wr
 	u.stored = out.version.Max()
 	u.replaced = seenByUpdate.Siblings
 	wrote := &UpdateResult{vclock.Sibling{Dot: u.stored, Tombstone: w.Op == OpDelete, Value: w.Value}, out.version}
-	others := slices.DeleteFunc(siblings.LiveValues(set, u.coord.cluster.AgreedNowForExpiry()), u.isFromLastStoredAttempt)
+	others := slices.DeleteFunc(siblings.LiveValues(set, u.coord.cluster.NowForExpiry()), u.isFromLastStoredAttempt)
 	switch i := slices.IndexFunc(set.Siblings, u.isFromLastStoredAttempt); {
 	case i >= 0 && len(others) > 0:
 		return nil, nil

@@ -130,7 +130,7 @@ func (c *Coordinator) expiryUnixMillis(o *Options) int64 {
 	if o.TTL == 0 {
 		return o.Expires
 	}
-	return o.ExpiryMillis(c.cluster.AgreedNowForExpiry())
+	return o.ExpiryMillis(c.cluster.NowForExpiry())
 }
 
 // A writePath is the mechanism that orders a write with the other writes of its key.

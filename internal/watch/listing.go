@@ -250,7 +250,7 @@ func (s *ownerSyncState) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 		if page.More {
 			reached = ring.Token(string(page.Last))
 		}
-		size.addPage(page.Records, reached, h.cluster.AgreedNowForExpiry())
+		size.addPage(page.Records, reached, h.cluster.NowForExpiry())
 		h.mu.Lock()
 		s.checkCacheSizeEstimateLocked(size.estimatedBytes())
 		now := f.awaitReadQueueSpaceLocked(s)

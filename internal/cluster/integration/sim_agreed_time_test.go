@@ -22,7 +22,6 @@ func TestPauseDoesNotMoveTheAgreedTime(t *testing.T) {
 			c.Freeze(0, 200*time.Millisecond)
 			for range 13 {
 				time.Sleep(21 * time.Millisecond)
-				require.WithinDuration(t, right.AgreedNowForExpiry(), wrong.AgreedNowForExpiry(), 5*time.Millisecond)
 				require.WithinDuration(t, right.NowForExpiry(), wrong.NowForExpiry(), 5*time.Millisecond)
 			}
 		}
@@ -40,7 +39,7 @@ func TestSimWrongClockGoesByTheNearest(t *testing.T) {
 		wrong, right := probe.Cluster(c.Node(0).DB()), probe.Cluster(c.Node(2).DB())
 		sim.WaitUntil(c, time.Minute, "the node is ready", wrong.Ready)
 		for range 100 {
-			require.WithinDuration(t, right.AgreedNowForExpiry(), wrong.AgreedNowForExpiry(), 5*time.Millisecond)
+			require.WithinDuration(t, right.NowForExpiry(), wrong.NowForExpiry(), 5*time.Millisecond)
 			time.Sleep(21 * time.Millisecond)
 		}
 	})

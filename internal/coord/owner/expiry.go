@@ -89,7 +89,7 @@ func (o *Owner) confirmRecordHasExpired(expired *replica.KeyRecord, epoch uint64
 // cannot extend r's TTL. Reads can therefore report the expiry without waiting for the proposer to finish.
 func (o *Owner) tryMakeExpiryPermanent(r *replica.Record) (isExpiryPermanent bool) {
 	deadline := siblings.ExpiryMillisOfRecord(r)
-	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedNowForExpiry().UnixMilli() {
+	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.NowForExpiry().UnixMilli() {
 		return false
 	}
 	return o.cluster.RaiseExpiryWatermark(deadline)
