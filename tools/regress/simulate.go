@@ -36,7 +36,7 @@ func runSimulations(ctx context.Context, src sources, parts []string, found *fin
 	fmt.Println("building the simulation for both versions")
 	before, err := buildSimulator(ctx, src, src.before)
 	if err != nil {
-		return fmt.Errorf("building the simulation for the old version, which must be 0.5.0 or later: %w", err)
+		return fmt.Errorf("building the simulation for the old version: %w", err)
 	}
 	after, err := buildSimulator(ctx, src, src.after)
 	if err != nil {

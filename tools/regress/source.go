@@ -10,7 +10,12 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+
+	"golang.org/x/mod/semver"
 )
+
+// oldestRelease is the first one with the calls that package everyday makes.
+const oldestRelease = "0.5.0"
 
 // sources names the temporary copies of the two versions.
 type sources struct {
@@ -24,11 +29,20 @@ func (s sources) everyday() string { return filepath.Join(s.work, "everyday") }
 
 // unpack copies all that a run needs, so that the user can go on editing.
 func (s sources) unpack(ctx context.Context, from, to string) error {
-	isPortable := func(name string) bool { return name != "everyday_test.go" }
-	if err := copyTree(s.everyday(), filepath.Join(*repository, everydayDir), isPortable); err != nil {
+	if err := unpackCommit(ctx, s.before, from); err != nil {
 		return err
 	}
-	if err := unpackCommit(ctx, s.before, from); err != nil {
+	release, err := lastReleaseOf(s.before)
+	if err != nil {
+		return err
+	}
+	if semver.Compare("v"+release, "v"+oldestRelease) < 0 {
+		return fmt.Errorf("release %s is too old; compare with %s or later", release, oldestRelease)
+	}
+	isPortable := func(name string) bool {
+		return name != "everyday_test.go" && (name != "newer_test.go" || release != oldestRelease)
+	}
+	if err := copyTree(s.everyday(), filepath.Join(*repository, everydayDir), isPortable); err != nil {
 		return err
 	}
 	if to != "" {

@@ -55,6 +55,22 @@ func computeOnce(*world) workload {
 	}}
 }
 
+var errOrigin = errors.New("the origin is down")
+
+// originTimeout is how long a request to a failing origin takes.
+const originTimeout = 500 * ms
+
+// failingOrigin is computeOnce while the page's origin is down, so that every function fails slowly.
+func failingOrigin(*world) workload {
+	return workload{serve: func(r *request) error {
+		_, err := r.db.Update(r.ctx, "pages/home", func(kvstore.Item) ([]byte, error) {
+			time.Sleep(originTimeout)
+			return nil, errOrigin
+		})
+		return ignore(errOrigin, err)
+	}}
+}
+
 // priceLists reads 100 prices at once, which expire together, and stores the missing ones in a batch.
 func priceLists(w *world) workload {
 	return workload{serve: func(r *request) error {

@@ -25,4 +25,5 @@
 //	families    patterns whose workloads are drawn too
 //	sequences   one caller's random sequences of calls, and their answers
 //	calls       the calls of those sequences
+//	newer       the options that not all of those releases have
 package everyday

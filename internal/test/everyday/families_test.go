@@ -2,7 +2,6 @@ package everyday
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -31,7 +30,6 @@ func drawLoad(d *drawer, serviceTime time.Duration, requests int) (load, budget)
 
 // drawUpdates changes a few keys with functions that are slow, and of which some or all fail.
 func drawUpdates(d *drawer) pattern {
-	errOrigin := errors.New("the origin is down")
 	keys := choose(d, "keys", 1, 1, 3)
 	runTime := d.duration("run-time", 10*ms, time.Second)
 	failing := choose(d, "failing", 0, 0.2, 0.8, 1, 1)
@@ -82,7 +80,7 @@ func drawScans(d *drawer) pattern {
 	options := []kvstore.ScanOption{kvstore.Prefix("items/")}
 	switch choose(d, "scan", "prefix", "prefix", "keys-only", "group") {
 	case "keys-only":
-		options = append(options, kvstore.KeysOnly)
+		options = append(options, keysOnly...)
 	case "group":
 		key = kvstore.Group("items").Key
 		options = []kvstore.ScanOption{kvstore.Group("items")}
@@ -101,9 +99,10 @@ func drawScans(d *drawer) pattern {
 		return nil
 	}
 	return pattern{
-		name:   "scans",
-		load:   load{callers: 1, every: 2 * time.Second, rounds: 10},
-		budget: budget{median: time.Second, p99: 5 * time.Second},
+		name:        "scans",
+		spansOwners: true,
+		load:        load{callers: 1, every: 2 * time.Second, rounds: 15},
+		budget:      budget{median: time.Second, p99: 5 * time.Second},
 		setUp: func(w *world) workload {
 			w.fill(key, keys, valueBytes)
 			return workload{serve: serve}

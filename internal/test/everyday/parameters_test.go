@@ -125,7 +125,11 @@ func (w *world) drawTimeouts(d *drawer) {
 }
 
 func (w *world) drawDisturbance(d *drawer) {
-	w.disturbance = choose(d, "disturbance", undisturbed, undisturbed, undisturbed, undisturbed,
+	likeliest := undisturbed
+	if w.pattern.spansOwners {
+		likeliest = nodesJoin
+	}
+	w.disturbance = choose(d, "disturbance", undisturbed, likeliest, likeliest, likeliest,
 		nodesJoin, nodesJoin, nodesJoin, nodeStops, nodeCrashes, rollingDeploy)
 	if w.disturbance == undisturbed {
 		return

@@ -10,6 +10,8 @@ type pattern struct {
 	budget budget
 	// memoryBytes replaces podMemoryBytes, so that little data exceeds the cache.
 	memoryBytes int64
+	// spansOwners is set if one request involves all nodes. Drawn scenarios then change the owners more often.
+	spansOwners bool
 	// deployAllowance replaces callDeployAllowance.
 	deployAllowance time.Duration
 }
@@ -145,5 +147,10 @@ var patterns = []pattern{
 		// A request lasts for up to three reads, half a TTL apart. Three watches hear of its write and of its expiry.
 		name: "reservations", setUp: reservations, load: perSecond(4, 4),
 		budget: budget{median: 2 * reservationTTL, p99: 2*reservationTTL + tailTime, messages: 75, bytes: 1000},
+	},
+	{
+		// Functions that write nothing overlap, so no backlog builds. Each request reads, and may store a promise.
+		name: "failing-origin", setUp: failingOrigin, load: perSecond(2, 15),
+		budget: budget{median: 2 * originTimeout, p99: 6 * originTimeout, messages: 15, bytes: 500},
 	},
 }
