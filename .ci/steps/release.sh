@@ -28,6 +28,16 @@ step_released() {
 	done
 }
 
+# step_regress is the short form of `make regress`. Other steps run the old tests that nobody has edited.
+step_regress() {
+	local status=0
+	make_work
+	tools/released.sh "$work" || status=$?
+	((status != 3)) || return 0 # Skip the step in a clone without history.
+	((status == 0))
+	show go run -C tools ./regress -edited -seeds 100
+}
+
 # step_release releases a renamed copy of the repository and installs kvctl and contrib/resp from it. It runs in `make
 # torture` and before a real release.
 step_release() {

@@ -9,9 +9,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
-
-	"golang.org/x/mod/semver"
 )
 
 // oldestRelease is the first one with the calls that package everyday makes.
@@ -28,16 +27,9 @@ type sources struct {
 func (s sources) everyday() string { return filepath.Join(s.work, "everyday") }
 
 // unpack copies all that a run needs, so that the user can go on editing.
-func (s sources) unpack(ctx context.Context, from, to string) error {
+func (s sources) unpack(ctx context.Context, from, release, to string) error {
 	if err := unpackCommit(ctx, s.before, from); err != nil {
 		return err
-	}
-	release, err := lastReleaseOf(s.before)
-	if err != nil {
-		return err
-	}
-	if semver.Compare("v"+release, "v"+oldestRelease) < 0 {
-		return fmt.Errorf("release %s is too old; compare with %s or later", release, oldestRelease)
 	}
 	isPortable := func(name string) bool {
 		return name != "everyday_test.go" && (name != "newer_test.go" || release != oldestRelease)
@@ -100,19 +92,28 @@ func copyFile(target, source string) error {
 	return os.WriteFile(target, content, info.Mode().Perm())
 }
 
-var releaseHeading = regexp.MustCompile(`(?m)^## (\d+\.\d+\.\d+)`)
+// releaseLine matches a release and its commit in tools/released.sh, which lists the oldest first.
+var releaseLine = regexp.MustCompile(`(?m)^([\d.]+)\) commit=(\w+)`)
 
-// lastReleaseOf returns the newest release in the changelog of a source tree.
-func lastReleaseOf(tree string) (string, error) {
-	changelog, err := os.ReadFile(filepath.Join(tree, "CHANGELOG.md"))
+// lastReleaseOf returns the newest release that a version or commit includes. The empty version is the last release.
+func lastReleaseOf(ctx context.Context, version string) (string, error) {
+	script, err := os.ReadFile(filepath.Join(*repository, "tools", "released.sh"))
 	if err != nil {
 		return "", err
 	}
-	heading := releaseHeading.FindSubmatch(changelog)
-	if heading == nil {
-		return "", errors.New("the old version's changelog names no release; compare with 0.5.0 or later")
+	for _, line := range slices.Backward(releaseLine.FindAllStringSubmatch(string(script), -1)) {
+		release, commit := line[1], line[2]
+		if version == "" || version == release {
+			return release, nil
+		}
+		if _, err := run(ctx, *repository, "git", "merge-base", "--is-ancestor", commit, version); err == nil {
+			return release, nil
+		}
+		if release == oldestRelease {
+			break
+		}
 	}
-	return string(heading[1]), nil
+	return "", fmt.Errorf("cannot compare with %q; name a release or a commit of this clone, from %s on", version, oldestRelease)
 }
 
 // goTest runs "go test". With -trimpath, temporary trees share the build cache with each other and with earlier runs.

@@ -23,8 +23,8 @@ type tolerance struct {
 }
 
 var tolerances = []tolerance{
-	{figure: "failures", factor: 1.2},
-	{figure: "failures of patient callers", factor: 1.2},
+	{figure: "failures", factor: 1.1},
+	{figure: "failures of patient callers", factor: 1.1},
 	{figure: "median ms", factor: 1.3, amount: 2, isCost: true},
 	{figure: "mean ms", factor: 1.3, amount: 5, isCost: true},
 	{figure: "p99 ms", factor: 1.5, amount: 200, isCost: true}, // A healthy disk stalls for 150 ms now and then.

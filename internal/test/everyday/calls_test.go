@@ -231,7 +231,7 @@ func (s *step) value() []byte {
 }
 
 func (s *step) level() kvstore.Consistency {
-	if s.random.IntN(3) > 0 {
+	if s.defaultLevel || s.random.IntN(3) > 0 {
 		return kvstore.Default
 	}
 	return argument(s, kvstore.One, kvstore.Quorum, kvstore.All, kvstore.Strong)

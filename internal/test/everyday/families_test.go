@@ -143,7 +143,7 @@ func drawMixture(d *drawer) pattern {
 		load:   perSecond(d.number("rate", 10, 100), 5),
 		budget: budget{median: 2 * ballotTime, p99: 2 * tailTime},
 		setUp: onlyServe(func(r *request) error {
-			s := &step{ctx: r.ctx, db: r.db, random: r.random, start: time.Now()}
+			s := &step{ctx: r.ctx, db: r.db, random: r.random, start: time.Now(), defaultLevel: true}
 			s.place(r.pick(keys), true)
 			_, err := mix[r.random.IntN(len(mix))].run(s)
 			if _, ok := answerOfError(err); ok {

@@ -79,6 +79,8 @@ type step struct {
 	db     kvstore.Store
 	random *rand.Rand
 	start  time.Time // of the sequence
+	// defaultLevel leaves the levels to the scenario, whose description names them.
+	defaultLevel bool
 
 	key       string
 	neighbour string             // for calls of several keys
