@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"sync"
 	"testing"
 	"time"
 
@@ -21,8 +22,8 @@ func TestPreconditionsKeepTheLevel(t *testing.T) {
 		cl.Settle()
 		time.Sleep(time.Minute)
 		distant := caller{cl.T, Handler(cl.Node(2).DB(), nil)}
-		for node, target := range []string{"/kv/k?level=all", "/kv/k"} {
-			near := caller{cl.T, Handler(cl.Node(node).DB(), nil)}
+		for i, target := range []string{"/kv/k?level=all", "/kv/k", "/kv/k?level=3"} {
+			near := caller{cl.T, Handler(cl.Node(i%2).DB(), nil)}
 			near.want(412, "PUT "+target, "v", "If-Match: *")
 			near.want(204, "PUT "+target, "v", "If-None-Match: *")
 			distant.want(200, "GET /kv/k?level=one", "")
@@ -33,5 +34,18 @@ func TestPreconditionsKeepTheLevel(t *testing.T) {
 			near.want(204, "DELETE "+target, "", "If-Match: "+tag)
 			distant.want(404, "GET /kv/k?level=one", "")
 		}
+	})
+}
+
+func TestConcurrentPreconditionsAtAllDoNotConflict(t *testing.T) {
+	kvtest.Run(t, 1, nil, func(cl *kvtest.Cluster) {
+		cl.Settle()
+		c := caller{cl.T, Handler(cl.Node(0).DB(), nil)}
+		c.want(204, "PUT /kv/k", "v")
+		var writers sync.WaitGroup
+		for range 2 * maxConditionalWrites {
+			writers.Go(func() { c.want(204, "PUT /kv/k?level=all", "v", "If-Match: *") })
+		}
+		writers.Wait()
 	})
 }

@@ -137,18 +137,25 @@ func (c *call) preconditionOption() kvstore.WriteOption {
 var errPrecondition = errors.New("the precondition is false")
 
 // writeConditionally executes a PUT or DELETE with preconditions. Simple preconditions become kvstore.IfAbsent or
-// kvstore.IfUnchanged. All others are evaluated inside an atomic Update, if a majority is enough.
+// kvstore.IfUnchanged. All others are evaluated inside an atomic Update, if the request's level allows one.
 func (c *call) writeConditionally(value []byte) (version kvstore.Version, err error) {
 	deletes := c.r.Method == http.MethodDelete
 	condition := c.preconditionOption()
 	putOptions := putOrDeleteOptions[kvstore.PutOption](&c.params)
+	updateLevel, canUpdate := c.levelOfAtomicUpdate()
 	var it kvstore.Item
 	switch {
 	case condition != nil:
 		version, err = c.putOrDeleteIf(condition, value)
-	case c.mayNeedMoreThanMajority():
+	case !canUpdate:
 		return c.readAndWriteIfUnchanged(value)
 	default:
+		if updateLevel != kvstore.Strong {
+			// In a cluster with an old format, such an Update is atomic only after the first call at Strong.
+			if _, err := c.handler.kv.Get(c.ctx, c.key, kvstore.Strong); err != nil && !errors.Is(err, kvstore.ErrNotFound) {
+				return version, err
+			}
+		}
 		var wrote kvstore.Item
 		wrote, err = c.handler.kv.Update(c.ctx, c.key, func(current kvstore.Item) ([]byte, error) {
 			it = current
@@ -159,7 +166,7 @@ func (c *call) writeConditionally(value []byte) (version kvstore.Version, err er
 				return nil, kvstore.DeleteKey
 			}
 			return value, nil
-		}, append(putOptions, kvstore.Strong)...)
+		}, append(putOptions, updateLevel)...)
 		version = wrote.Version
 	}
 	conflict, refused := errors.AsType[*kvstore.ConflictError](err)
@@ -184,20 +191,25 @@ func (c *call) putOrDeleteIf(condition kvstore.WriteOption, value []byte) (kvsto
 	return c.handler.kv.Put(c.ctx, c.key, value, append(putOrDeleteOptions[kvstore.PutOption](&c.params), condition)...)
 }
 
-// mayNeedMoreThanMajority reports whether the request's level, or else the node's default, is one such as All.
-func (c *call) mayNeedMoreThanMajority() bool {
-	level := c.level
-	if db, ok := bridge.Observed(c.handler.kv).(*kvstore.DB); ok && level == kvstore.Default {
+// levelOfAtomicUpdate returns a level at which an Update is atomic, and satisfies the request's level or else the
+// node's default. It returns false if no such level is known.
+func (c *call) levelOfAtomicUpdate() (level kvstore.Consistency, ok bool) {
+	level = c.level
+	db, embedded := bridge.Observed(c.handler.kv).(*kvstore.DB)
+	if embedded && level == kvstore.Default {
 		level = db.Settings().Write
 	}
-	return level == kvstore.All || level == kvstore.EachQuorum || level > kvstore.AtLeast(2)
+	if level == kvstore.All || level == kvstore.EachQuorum {
+		return level, embedded && !db.KeepsSiblings()
+	}
+	return kvstore.Strong, level <= kvstore.AtLeast(2)
 }
 
 // maxConditionalWrites limits how often one request loses the race for its key before it reports the conflict.
 const maxConditionalWrites = 64
 
 // readAndWriteIfUnchanged evaluates the preconditions on the current item, and writes only if that item is still
-// current. An Update cannot do this at a level such as All, where it is atomic only under LastWriterWins.
+// current. Unlike an Update, it is atomic at any level and with any resolver, but concurrent requests race.
 func (c *call) readAndWriteIfUnchanged(value []byte) (kvstore.Version, error) {
 	it, err := c.handler.kv.Get(c.ctx, c.key, kvstore.Strong)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
