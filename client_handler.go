@@ -61,7 +61,7 @@ func (s clientHandler) Answer(ctx context.Context, q *wire.Request) wire.Reply {
 		}
 	case wire.Write:
 		if q.Touch {
-			err = s.db.touch(ctx, q.Key, q.TTL, level)
+			err = s.db.Touch(ctx, q.Key, q.TTL)
 		} else if q.Delete {
 			err = s.db.Delete(ctx, q.Key, remoteRequestOptions{&q.Options})
 		} else {

@@ -310,20 +310,13 @@ var _ Toucher = (*DB)(nil)
 // Touch makes the key's value expire ttl from now, without changing the value or its version. It runs at
 // consistency level [Strong]. It returns ErrNotFound if the key is deleted or has expired, and ErrConflict if the
 // key has siblings. Siblings that are counters, sets or maps are merged instead, and the result has a new version.
-//
-// If Options.Write needs more than a majority, Touch also waits for those owners, unless they are known to be down.
 func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
-	return db.touch(ctx, key, ttl, Default)
-}
-
-// touch implements Touch. A remote client passes its own default level for writes.
-func (db *DB) touch(ctx context.Context, key string, ttl time.Duration, level Consistency) error {
 	run.GrowStack()
 	var w coord.Write // A composite literal would double the size of the stack frame.
 	w.Op = coord.OpUpdate
 	w.Key = key
 	w.Touch = true
-	w.Level = coord.Level(level)
+	w.Level = coord.Strong
 	if err := applyOptions(&w, []PutOption{TTL(ttl)}); err != nil {
 		return err
 	}

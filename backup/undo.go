@@ -293,9 +293,9 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 	case u.dryRun:
 		return action, "", nil
 	case action == Restored:
-		_, err = u.kv.Put(ctx, after.Key, before.Value, condition, kvstore.ExpiresAt(before.Expires))
+		_, err = u.kv.Put(ctx, after.Key, before.Value, condition, kvstore.Strong, kvstore.ExpiresAt(before.Expires))
 	default:
-		err = u.kv.Delete(ctx, after.Key, condition)
+		err = u.kv.Delete(ctx, after.Key, condition, kvstore.Strong)
 	}
 	if conflict, ok := errors.AsType[*kvstore.ConflictError](err); ok && conflict.Refused {
 		return Skipped, changedSince, nil

@@ -61,7 +61,7 @@ func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration) error
 	if r, _ := c.callRecordersForTests(ctx); r != nil {
 		return r.(kvstore.Toucher).Touch(ctx, key, ttl)
 	}
-	q, err := newRequest(wire.Write, key, nil, []kvstore.PutOption{kvstore.TTL(ttl)}, levelForCondition(c.opts.Write))
+	q, err := newRequest(wire.Write, key, nil, []kvstore.PutOption{kvstore.TTL(ttl)}, kvstore.Strong)
 	if err != nil {
 		return err
 	}

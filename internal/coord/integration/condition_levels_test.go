@@ -59,10 +59,6 @@ func TestSimConditionWaitsForItsLevel(t *testing.T) {
 			version, err = way.kv.Put(ctx, key, []byte("second"), way.level, kvstore.IfUnchanged(version), kvstore.KeepTTL)
 			require.NoError(t, err)
 			require.Equal(t, "second", string(readDistant().Value), key)
-			if way.level == kvstore.Default {
-				require.NoError(t, way.kv.Touch(ctx, key, time.Hour))
-				require.NotZero(t, readDistant().Expires, key)
-			}
 			require.NoError(t, way.kv.Delete(ctx, key, kvstore.IfUnchanged(version), way.level))
 			absent(t, db(c, 2), key, kvstore.One)
 
@@ -101,5 +97,19 @@ func TestSimConditionAtAllWithAnOwnerDown(t *testing.T) {
 		l, err := lock.Try(ctx, kv, "lock", time.Minute)
 		require.NoError(t, err)
 		require.NoError(t, l.Release(ctx))
+	})
+}
+
+// Touch takes no level, so its caller could not lower a default such as All.
+func TestSimTouchNeedsOnlyAMajority(t *testing.T) {
+	sim.RunWhenReady(t, distantOwnerOptions(), func(t *testing.T, c *kvtest.Cluster) {
+		awaitWhole(c)
+		_, err := db(c, 1).Put(ctx, "k", nil)
+		require.NoError(t, err)
+		stores := []kvstore.Store{db(c, 1), c.Client(&client.Options{SeedsOnly: true, Write: kvstore.All}, 1)}
+		c.Partition([]int{0, 1}, []int{2})
+		for _, kv := range stores {
+			require.NoError(t, kv.Touch(ctx, "k", time.Hour))
+		}
 	})
 }
