@@ -47,6 +47,7 @@ type samplerState struct {
 	// moves is an earlier count of HorizonMoved calls, kept to detect that the tombstone GC horizon has advanced.
 	moves          uint64
 	settling       bool // result of shouldSettle at the last check
+	refusingPuts   bool // whether puts were refused at the last check
 	samplesOfState int
 	// samplesDue is the number of samples to take while the tree is idle or low on space. sampledAt is the time of the
 	// last such sample.
@@ -344,7 +345,7 @@ type sampleStats struct {
 	read, written float64
 	expiring      []expiringBytes // sizes and expiry times of the records that cannot be purged yet
 	strippable    []expiringBytes // bytes that can be freed later by removing expired values from their records
-	// replaced is the size that the old versions of the remaining records would have if no record had changed in size.
+	// replaced is the size of the old versions of the remaining records, each counted up to the record's new size.
 	// Any further garbage comes from values that were deleted, have expired or have shrunk.
 	replaced float64
 	// records is the number of records in the sample, and alive is the number of live user keys in it. Unlike the
@@ -497,7 +498,7 @@ func (t *Tree) simulateCompaction(v *version, cursors []cursor, scale float64, p
 		}
 		bytes := approxRecordSize(r)
 		written += bytes
-		m.replaced += scale * float64(bytes) * float64(len(merged.taken)-1)
+		m.replaced += scale * float64(replacedBytes(merged.taken, bytes))
 		from, ends := lastExpiryTime(r)
 		if ends {
 			m.expiring = append(m.expiring, expiringBytes{from, scale * float64(bytes)})
@@ -513,6 +514,16 @@ func (t *Tree) simulateCompaction(v *version, cursors []cursor, scale float64, p
 	m.read = scale * float64(read)
 	m.written = scale * float64(written)
 	return m, err
+}
+
+// replacedBytes returns how much of a key's garbage comes from overwrites, given cursors at all its versions and the
+// size of their merge. A value that has grown leaves less garbage than its new size.
+func replacedBytes(versions []cursor, mergedBytes int) int {
+	total := 0
+	for _, c := range versions {
+		total += min(approxRecordSize(c.Record()), mergedBytes)
+	}
+	return max(total-mergedBytes, 0)
 }
 
 // A countingCursor counts the records and bytes read through a cursor.

@@ -82,7 +82,9 @@ func (t *Tree) planSamples(v *version, thorough bool) bool {
 	refusingPuts := t.space.refusingPuts.Load()
 	wasSettling := w.settling
 	w.settling = t.shouldSettle()
-	wantsMoreSpace := (w.settling && !wasSettling) || (refusingPuts && batches != w.batches)
+	becameFull := refusingPuts && !w.refusingPuts
+	w.refusingPuts = refusingPuts
+	wantsMoreSpace := (w.settling && !wasSettling) || becameFull || (refusingPuts && batches != w.batches)
 	tablesChanged := !slices.EqualFunc(v.slices, w.slices, func(a, b []*run) bool { return slices.Equal(a, b) })
 	expired := (moves != w.moves && t.o.Now().UnixMilli() > w.resampleAfter) || t.expiredBefore() > w.stripFrom
 	if wantsMoreSpace || tablesChanged || expired {

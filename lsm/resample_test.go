@@ -54,3 +54,27 @@ func TestFewLargeValuesAreFreedUnderRareWrites(t *testing.T) {
 		})
 	}
 }
+
+// TestFullVolumeCausesSample fills the volume from outside. No write follows, since puts are refused, but less garbage
+// is now worth a compaction.
+func TestFullVolumeCausesSample(t *testing.T) {
+	runWithDocuments(t, "deleted", func(t *testing.T, d *documentTree) {
+		require.NoError(t, d.Compact(t.Context()))
+		time.Sleep(10 * time.Minute)
+		_, slack := d.checkSpaceNow()
+		required := d.freeBytesWithHeadroom() - slack
+		d.disk.SetCapacity(d.disk.Used() + required + documents*documentBytes/8)
+		for i := range documents / 6 {
+			require.NoError(t, d.Delete(key(i)))
+		}
+		time.Sleep(time.Minute)
+		require.Greater(t, d.relativeSize(), 1.0)
+
+		_, slack = d.checkSpaceNow()
+		require.Positive(t, slack)
+		d.disk.SetCapacity(d.disk.Used() + d.freeBytes() - slack - 1)
+		time.Sleep(time.Minute)
+		require.False(t, d.space.refusingPuts.Load())
+		require.Less(t, d.relativeSize(), 1.0)
+	})
+}

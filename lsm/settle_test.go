@@ -113,6 +113,23 @@ func TestLightWritesStillFreeSpace(t *testing.T) {
 			require.Less(t, d.relativeSize(), 0.85)
 		})
 	}
+	runWithDocuments(t, "deleted while others grow", func(t *testing.T, d *documentTree) {
+		const growing = documents / 4
+		for i := range growing {
+			d.put(documents+i, 1, 0)
+		}
+		require.NoError(t, d.Compact(t.Context()))
+		for i := range growing {
+			d.put(documents+i, documentBytes, 0)
+			time.Sleep(time.Second)
+		}
+		for i := range documents * 2 / 5 {
+			require.NoError(t, d.Delete(key(i)))
+		}
+		d.overwrite(90, 1, time.Second)
+		require.False(t, d.shouldSettle())
+		require.Less(t, d.relativeSize(), 1.2, "0.9 is live, and a quarter may be garbage")
+	})
 	runWithDocuments(t, "dropped", func(t *testing.T, d *documentTree) {
 		d.overwrite(60, 1, time.Second)
 		before := d.relativeSize()
