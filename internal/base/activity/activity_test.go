@@ -72,3 +72,13 @@ func TestScannedPrefixIsShownOnlyToItsReaders(t *testing.T) {
 		require.Equal(t, allowed, readable.Allows(DisplayNameOfScan(prefix)), prefix)
 	}
 }
+
+func TestRepeatedPageIsANewScan(t *testing.T) {
+	var scans PausedScans
+	scans.Pause("cart/", 10, 20, ScanTotal{Took: time.Second})
+	_, continues := scans.Resume("cart/", 10)
+	require.False(t, continues)
+	total, continues := scans.Resume("cart/", 20)
+	require.True(t, continues)
+	require.Equal(t, time.Second, total.Took)
+}

@@ -50,14 +50,15 @@ func (p *PausedScans) Pause(prefix string, from, to uint64, total ScanTotal) {
 	p.mu.scans[p.mu.added%maxPausedScans] = scan
 }
 
-// Resume removes and returns the newest paused scan that a request from the given token continues.
+// Resume removes and returns the newest paused scan that a request from the given token continues. A request
+// that starts where the last one did is a new scan, because otherwise polling one page would add up to a slow call.
 func (p *PausedScans) Resume(prefix string, from uint64) (total ScanTotal, ok bool) {
 	hash := ring.Token(prefix)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for age := range min(p.mu.added, maxPausedScans) {
 		s := &p.mu.scans[(p.mu.added-age)%maxPausedScans]
-		if s.prefixHash == hash && s.from <= from && from <= s.to && run.Since(s.at) <= maxScanPause {
+		if s.prefixHash == hash && s.from < from && from <= s.to && run.Since(s.at) <= maxScanPause {
 			total = s.total
 			*s = pausedScan{}
 			return total, true
