@@ -28,6 +28,9 @@ const (
 	// median.
 	minSlowLatency = 100 * time.Millisecond
 	slowFactor     = 4
+	// A member that cannot report its problems is low on disk space if it has less than lowDiskBytes free, or less
+	// than a tenth of its data's size. Its own console uses the same rule.
+	lowDiskBytes = 256 << 20
 )
 
 func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
@@ -55,6 +58,9 @@ func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
 	for i := range all {
 		m := &all[i]
 		m.SlowAnswers = m.Load != nil && isSlowOutlier(m.Load.RoundTrip, trips[m.DataCenter])
+		if l := m.Load; l != nil && m.OmitsProblems {
+			m.ShortOfDisk = l.FreeBytes >= 0 && l.FreeBytes < max(lowDiskBytes, l.UsedBytes/10)
+		}
 		for _, p := range s.Problems {
 			if p.Member == m.ID {
 				m.SlowDisk = m.SlowDisk || p.Condition == "slow-disk"

@@ -34,6 +34,8 @@ type MemberStatus struct {
 	DataBytes int64
 	// Problems holds the problems that another member has reported about itself.
 	Problems []condition.Condition
+	// OmitsProblems is set if the member's version is too old to report them.
+	OmitsProblems bool
 
 	reply *replica.ConditionReply // nil if the member did not reply
 	// pendingHints counts the writes (hints) and whole partitions that other nodes still have to send to the
@@ -135,6 +137,7 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 		var problems []byte
 		all[i].Links, problems = decodePeerConnections(v, a)
 		all[i].Problems = decodeRelayedProblems(v.Nodes[i].ID, problems)
+		all[i].OmitsProblems = omitsProblems(a)
 		all[i].DataBytes = decodeStoredDataSize(a)
 		if v.Nodes[i].Local() {
 			all[i].Links = localPeerConnections(v)

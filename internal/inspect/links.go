@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
@@ -17,11 +18,17 @@ import (
 //	peer's UID | 1 if up | round-trip time | bytes sent | bytes received
 //
 // The reply also carries the size of the member's data, which saves a separate request. The size is in the header's
-// Dot.Stamp, and is valid if Dot.Actor is 1. Versions up to 0.6.0 neither set nor read these fields.
+// Dot.Stamp, and is valid unless Dot.Actor is 0. Versions up to 0.6.0 neither set nor read these fields.
 //
 // If the request's key is one of problemRequests and the member has problems, the connections are followed by
 // endOfLinks and those problems. A healthy cluster thus sends no extra byte.
 const opLinks replica.Op = 35
+
+// These are the values of Dot.Actor in a reply to opLinks. Version 0.7.0 sends and accepts only the first.
+const (
+	reportsSize            = 1
+	reportsSizeAndProblems = 2
+)
 
 var endOfLinks = bytes.Repeat([]byte{0xff}, linkBytes)
 
@@ -52,7 +59,10 @@ func localPeerConnections(v *cluster.View) (links []PeerConnection) {
 
 func (in *Inspector) encodePeerConnections(v *cluster.View, key []byte) []byte {
 	head := in.store.ReplyHeader(replica.OK)
-	head.Dot = vclock.Dot{Stamp: uint64(in.localDataBytes()), Actor: 1}
+	head.Dot = vclock.Dot{Stamp: uint64(in.localDataBytes()), Actor: reportsSize}
+	if slices.Contains(problemRequests, string(key)) {
+		head.Dot.Actor = reportsSizeAndProblems
+	}
 	reply := head.AppendHead(nil)
 	for _, l := range localPeerConnections(v) {
 		var up uint64
@@ -76,10 +86,19 @@ func (in *Inspector) localDataBytes() int64 { return in.store.Engine().StoredByt
 // decodeStoredDataSize returns the size of a member's data from its reply to opLinks, or -1 if the reply has none.
 func decodeStoredDataSize(a cluster.Answer) int64 {
 	head, _, err := replica.CutReply(a.Body)
-	if a.Err != nil || err != nil || head.Dot.Actor != 1 {
+	if a.Err != nil || err != nil || head.Dot.Actor < reportsSize {
 		return -1
 	}
 	return int64(head.Dot.Stamp)
+}
+
+// omitsProblems reports whether a reply to opLinks comes from a version that ignores requests for its problems.
+func omitsProblems(a cluster.Answer) bool {
+	if a.Err != nil {
+		return a.Err == errs.Older
+	}
+	head, _, err := replica.CutReply(a.Body)
+	return err == nil && head.Dot.Actor < reportsSizeAndProblems
 }
 
 // decodePeerConnections decodes a member's report about its connections. It omits connections to nodes that are not members

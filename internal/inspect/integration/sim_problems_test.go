@@ -177,6 +177,7 @@ func ignoreRequestsForProblems(db *kvstore.DB) {
 	probe.RemoveHandler(db, opLinks)
 	probe.Cluster(db).HandleBroadcast(opLinks, func(*cluster.View, []byte) []byte {
 		head := probe.Store(db).ReplyHeader(replica.OK)
+		head.Dot.Actor = 1
 		return head.AppendHead(nil)
 	})
 }
@@ -267,6 +268,29 @@ func TestSimProblemOfAnotherMemberEndsAndFailsNoProbe(t *testing.T) {
 		c.Skew(2, 0)
 		require.Contains(c.T, log.after(c, 2*time.Minute), "n2 no longer reports")
 		require.Empty(c.T, statusOf(c).Problems)
+	})
+}
+
+func TestSimConsoleWarnsOfOlderMembersDisk(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		c.Settle()
+		ignoreRequestsForProblems(c.Node(1).DB())
+		console := func() string {
+			time.Sleep(15 * time.Second)
+			h := admin.Handler(c.Node(0).DB(), &admin.Options{Authenticated: true})
+			h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/console/api/loads", nil))
+			w := httptest.NewRecorder()
+			h.ServeHTTP(w, httptest.NewRequest("GET", "/console/api/state", nil))
+			return w.Body.String()
+		}
+		require.Contains(t, console(), "All is well")
+		for _, n := range c.Running() {
+			n.Disk().SetCapacity(200 << 20)
+		}
+		page := console()
+		require.Contains(t, page, "n1 is running out of disk space")
+		require.Equal(t, 1, strings.Count(page, `"low on disk"`), "the other members judge their own disks")
+		require.Len(t, statusOf(c).DataBytes, 3)
 	})
 }
 
