@@ -447,5 +447,8 @@ func TestSimSmallNumbersAreRight(t *testing.T) {
 			c.Ready()
 			require.EqualValues(t, 10, statusOf(c).EstimatedKeys, "after a restart")
 		}
+		require.NoError(t, c.Node(0).DB().Delete(ctx, kvstore.Group("outbox").Key("0")))
+		must(c.Node(0).DB().Compact(ctx, nil))
+		require.EqualValues(t, 9, statusOf(c).EstimatedKeys, "after a compaction")
 	})
 }
