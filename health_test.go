@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/wording"
@@ -39,6 +40,16 @@ func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {
 		require.Equal(t, 1, strings.Count(ofOlderVersion.String(), fault), fault)
 	}
 	require.Regexp(t, "^c is silent. Also, a setting is ignored", s.Advice)
+}
+
+func TestAdviceOfUnreadyNodeOmitsOtherMembersProblems(t *testing.T) {
+	relayed := condition.Condition{Member: "b", Advice: errors.New("b reports: a setting is ignored"), Source: condition.Relayed}
+	for _, ready := range []bool{false, true} {
+		s := Status{NodeID: "a", Ready: ready}
+		s.setProblems([]condition.Condition{relayed}, wording.Go)
+		require.Contains(t, s.String(), "b reports")
+		require.Equal(t, ready, s.Advice != "")
+	}
 }
 
 func TestAnArchiveInsideTheNodesDirectoryIsAdvisedAgainst(t *testing.T) {

@@ -232,6 +232,9 @@ func (s *Status) setProblems(all []condition.Condition, reader wording.Reader) {
 			continue
 		}
 		if c.Source == condition.Relayed {
+			if !s.Ready {
+				continue // Callers show this advice as the reason why the node is not ready.
+			}
 			relayed++
 		}
 		if c.Source != condition.Relayed || relayed <= maxRelayedAdvice {
