@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"example.com/kvstore/crdt"
@@ -14,6 +15,9 @@ import (
 // hashEdits records the fields that an atomic update has set or deleted. It is immutable.
 type hashEdits struct {
 	fields *editLayer[fieldEdit]
+	// sizeBefore returns the number of fields before the edits. Counting visits every field, so it is done on demand,
+	// and only once even if a script calls HLEN after each edit.
+	sizeBefore func() int
 	// growth is the net change in the number of fields.
 	growth int
 	// entries is the number of entries in the underlying CRDT map after the edits. It includes entries that are sets.
@@ -77,7 +81,7 @@ func (v *value) hashSize() int {
 	if v.hashEdits == nil {
 		return v.state.ScalarLen()
 	}
-	return v.state.ScalarLen() + v.hashEdits.growth
+	return v.hashEdits.sizeBefore() + v.hashEdits.growth
 }
 
 // setField sets a field to text, or deletes it if text is nil. The value must have passed checkHash, and text must not
@@ -131,7 +135,7 @@ func (p *pendingValue) beginHashEdits() error {
 		}
 		p.put(empty, time.Time{})
 	}
-	p.hashEdits = &hashEdits{entries: p.state.Len()}
+	p.hashEdits = &hashEdits{sizeBefore: sync.OnceValue(p.state.ScalarLen), entries: p.state.Len()}
 	return nil
 }
 
