@@ -66,7 +66,7 @@ func Encoded(b []byte) (looksLikeEncodedState bool) {
 //   - 11 plus the ID per remembered request
 //   - 11 plus the element per set element
 //   - 10 plus the value per register value
-//   - 2 plus the name per map field
+//   - 3 plus the name per map field
 func (s State) Append(dst []byte) []byte {
 	w := writer{b: dst}
 	w.collectActorsAndSize(&s.store)
