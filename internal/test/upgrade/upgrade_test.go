@@ -97,6 +97,7 @@ var releases = []struct {
 	}},
 	{"0.7.0", allFiles, []scenario{
 		{"lone node", testLoneNode, false},
+		{"maps", testMaps, false},
 		{"cluster", testGrownCluster, false},
 		{"checkpoints", testCheckpoints, false},
 		{"archive", testArchivedCluster, false},
