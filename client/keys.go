@@ -173,6 +173,16 @@ func (c *Client) Map(key string) kvstore.Map { return kvstore.MergeableBy(c).Map
 // Recorders returns the wrappers through which to make a call, or nil to make it directly.
 type callRecordingTransport interface {
 	Recorders(ctx context.Context, c *Client) (kvstore.KV, kvstore.Mutator)
+	// SimulatedContext returns a form of ctx that a call can wait for without stopping virtual time.
+	SimulatedContext(ctx context.Context) context.Context
+}
+
+// adaptContextForTests lets kvtest replace the context of any call, recorded or not. Outside tests it returns ctx.
+func (c *Client) adaptContextForTests(ctx context.Context) context.Context {
+	if c.recording == nil {
+		return ctx
+	}
+	return c.recording.SimulatedContext(ctx)
 }
 
 // callRecordersForTests returns the wrappers with which kvtest records this client's calls. Outside tests it returns nil.

@@ -50,6 +50,7 @@ func (c *Client) beginTask(ctx context.Context, opName, key string, level coord.
 	if ctx == nil {
 		return t, errNoContext
 	}
+	ctx = c.adaptContextForTests(ctx)
 	t = task{client: c, ctx: ctx, opName: opName, key: key, level: level}
 	t.local = isLocalLevel(level)
 	t.hasKey = key != "" && opName != coord.OpScan

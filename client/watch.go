@@ -26,7 +26,7 @@ import (
 func (c *Client) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	call, bad := kvstore.CallOf(opts)
 	return func(yield func(kvstore.Event, error) bool) {
-		w := &watcher{client: c, ctx: ctx, yield: yield}
+		w := &watcher{client: c, ctx: c.adaptContextForTests(ctx), yield: yield}
 		err := bad
 		if err == nil {
 			err = w.initFromOptions(&call)

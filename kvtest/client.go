@@ -66,6 +66,11 @@ func (t recordingTransport) Recorders(ctx context.Context, cl *client.Client) (k
 	return r, recordingMutator{r}
 }
 
+// SimulatedContext makes t.Context usable in the client's calls that are not recorded, such as Scan and Watch.
+func (t recordingTransport) SimulatedContext(ctx context.Context) context.Context {
+	return t.c.detachOuterContext(ctx)
+}
+
 // CutClients drops every message between node i and any client, until Heal is called.
 func (c *Cluster) CutClients(i int) { c.nodes[i].cutFromClients.Store(true) }
 

@@ -57,7 +57,7 @@ type Cluster struct {
 // connections and contexts that are cancelled from outside.
 //
 // Inside the scenario, use c.T instead of t, because c.T belongs to the bubble, and take contexts from
-// c.T.Context. The calls of a Node, and the recorded calls of a Client, also accept t.Context.
+// c.T.Context. The reads, writes, scans and watches of a Node or Client also accept t.Context.
 func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	t.Helper()
 	c := &Cluster{Seed: seed, o: o.withDefaults(), faults: map[string]uint64{}}

@@ -23,14 +23,14 @@ func TestCallsAcceptTheContextOfTheTest(t *testing.T) {
 					_, err := db.Put(ctx, "k", nil)
 					require.NoError(c.T, err)
 					require.NoError(c.T, db.Counter("n").Add(ctx, 1))
-				}
-				for _, err := range c.Node(0).Scan(ctx) {
-					require.NoError(c.T, err)
-				}
-				for e, err := range c.Node(0).Watch(ctx, kvstore.Key("k")) {
-					require.NoError(c.T, err)
-					if e.Kind == kvstore.CaughtUp {
-						break
+					for _, err := range db.Scan(ctx) {
+						require.NoError(c.T, err)
+					}
+					for e, err := range db.Watch(ctx, kvstore.Key("k")) {
+						require.NoError(c.T, err)
+						if e.Kind == kvstore.CaughtUp {
+							break
+						}
 					}
 				}
 			}
