@@ -162,9 +162,16 @@ func (c *Cluster) sendAndWaitWhileUp(ctx context.Context, uid, epoch uint64, sen
 // its payload. The caller supplies this node's answer on the channel own. The returned function waits for the
 // answers and returns them in the order of v.Nodes.
 func (c *Cluster) AskAll(v *View, op replica.Op, key []byte, own <-chan Answer, deadline time.Time) func(context.Context) []Answer {
-	asked := make([]<-chan Answer, len(v.Nodes))
-	for i := range v.Nodes {
-		if n := &v.Nodes[i]; n.Local() {
+	return c.AskNodes(v, v.Nodes, op, key, own, deadline)
+}
+
+// AskNodes is like AskAll, but asks only the given members of v, and returns the answers in their order.
+func (c *Cluster) AskNodes(
+	v *View, nodes []Node, op replica.Op, key []byte, own <-chan Answer, deadline time.Time,
+) func(context.Context) []Answer {
+	asked := make([]<-chan Answer, len(nodes))
+	for i := range nodes {
+		if n := &nodes[i]; n.Local() {
 			asked[i] = own
 		} else if n.Up() {
 			q := replica.Request{To: n.UID, Epoch: v.Number, Stamp: c.store.Clock.TimestampForMessage(), Key: key}

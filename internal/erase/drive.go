@@ -91,9 +91,7 @@ func (e *Eraser) Run(ctx context.Context, progress func(Progress)) (Result, erro
 // to c.members. Until the siblings are cleaned, a write that a standby coordinates can leave deleted data in its hints.
 // A standby that joins during the last stage is therefore not needed.
 func (c *erasureCoordinator) includeNewStandbys(ctx context.Context, nextStage int) error {
-	joined := slices.DeleteFunc(slices.Clone(c.eraser.cluster.View().Nodes), func(n cluster.Node) bool {
-		return slices.ContainsFunc(c.members, func(m cluster.Node) bool { return m.UID == n.UID })
-	})
+	joined := slices.DeleteFunc(slices.Clone(c.eraser.cluster.View().Nodes), c.takesPart)
 	if len(joined) == 0 {
 		return nil
 	}
@@ -108,6 +106,12 @@ func (c *erasureCoordinator) includeNewStandbys(ctx context.Context, nextStage i
 		}
 	}
 	return nil
+}
+
+func (c *erasureCoordinator) takesPart(n cluster.Node) bool { return indexOfNode(c.members, n) >= 0 }
+
+func indexOfNode(nodes []cluster.Node, n cluster.Node) int {
+	return slices.IndexFunc(nodes, func(m cluster.Node) bool { return m.UID == n.UID })
 }
 
 // awaitStableMembership waits until no partition is being rebalanced, and saves that membership in c.view.
@@ -161,12 +165,13 @@ func (c *erasureCoordinator) pollMembers(ctx context.Context, nodes []cluster.No
 	if !c.haveOnlyStandbysJoined(v) {
 		return fmt.Errorf("%w: the members have changed meanwhile; compact again", errs.NotReady)
 	}
-	answers := c.broadcastStageRequest(v)(ctx)
+	asked, awaitAnswers := c.broadcastStageRequest(v)
+	answers := awaitAnswers(ctx)
 	if err := run.TranslateContextErr(ctx); err != nil {
 		return err
 	}
 	for i, n := range nodes {
-		if err := c.recordMemberReply(&members[i], n.ID, answers[v.Ring.Index(n.ID)]); err != nil {
+		if err := c.recordMemberReply(&members[i], n.ID, answers[indexOfNode(asked, n)]); err != nil {
 			return err
 		}
 	}
@@ -181,20 +186,21 @@ func (c *erasureCoordinator) haveOnlyStandbysJoined(now *cluster.View) bool {
 		return true
 	}
 	changed := now.Ring.Select(func(p int) bool { return now.Ring.Changed(p) > c.view.Number })
-	hasLeft := func(n cluster.Node) bool {
-		i := now.Ring.Index(n.ID)
-		return i < 0 || now.Nodes[i].UID != n.UID
-	}
+	hasLeft := func(n cluster.Node) bool { return indexOfNode(now.Nodes, n) < 0 }
 	return !slices.ContainsFunc(c.members, hasLeft) && changed.Len() == 0 && now.InMove.Len() == 0
 }
 
-// broadcastStageRequest sends the current request to all members. The returned function waits for the answers.
-func (c *erasureCoordinator) broadcastStageRequest(v *cluster.View) (awaitAnswers func(context.Context) []cluster.Answer) {
+// broadcastStageRequest sends the current request to the members that take part. A standby that is not yet included
+// must not get it, because it would begin the stages, and a job cannot return to the first.
+func (c *erasureCoordinator) broadcastStageRequest(
+	v *cluster.View,
+) (asked []cluster.Node, awaitAnswers func(context.Context) []cluster.Answer) {
 	e := c.eraser
+	asked = slices.DeleteFunc(slices.Clone(v.Nodes), func(n cluster.Node) bool { return !c.takesPart(n) })
 	payload, _ := json.Marshal(c.request) // Encoding a stageRequest cannot fail.
 	own := make(chan cluster.Answer, 1)
 	own <- cluster.Answer{Body: e.serveStageRequest(v, payload)}
-	return e.cluster.AskAll(v, Op, payload, own, run.Now().Add(e.life.MaxRequest))
+	return asked, e.cluster.AskNodes(v, asked, Op, payload, own, run.Now().Add(e.life.MaxRequest))
 }
 
 // cancelMemberJobs tells all members to cancel their work for this Compact call and discard its state. If the message is

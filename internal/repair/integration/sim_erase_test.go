@@ -349,10 +349,12 @@ func TestSimCompactSurvivesAJoiningStandby(t *testing.T) {
 		o.Owners = 3
 		o.Persistent = true
 	}
-	runErasureTest(t, kvtest.Options{Spares: 3}, configure, func(e *erasureTest, c *kvtest.Cluster) {
+	runErasureTest(t, kvtest.Options{Spares: 5}, configure, func(e *erasureTest, c *kvtest.Cluster) {
 		sim.AwaitStableMembership(c)
 		e.writeAndDeleteEveryKind()
-		spareOfStage := map[string]int{"synchronizing replicas": 3, "delivering hints": 4, "rewriting files": 5}
+		spareOfStage := map[string]int{
+			"contacting members": 3, "synchronizing replicas": 4, "including new members": 5, "delivering hints": 6, "rewriting files": 7,
+		}
 		result, err := c.Node(0).DB().Compact(ctx, func(p kvstore.CompactProgress) {
 			if spare, ok := spareOfStage[p.Stage]; ok {
 				delete(spareOfStage, p.Stage)
@@ -362,7 +364,7 @@ func TestSimCompactSurvivesAJoiningStandby(t *testing.T) {
 		})
 		e.ok(err)
 		require.Empty(c.T, spareOfStage)
-		require.Contains(c.T, result.Members, c.Node(3).ID())
+		require.Subset(c.T, result.Members, []string{c.Node(3).ID(), c.Node(4).ID(), c.Node(5).ID()})
 		require.Empty(c.T, e.search())
 	})
 }
