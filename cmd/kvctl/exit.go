@@ -7,6 +7,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/cmd/kvctl/internal/records"
 	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
 	"example.com/kvstore/lsm"
 )
@@ -41,7 +42,7 @@ var exitCodes = []struct {
 	{exitDamaged, []error{kvstore.ErrDataLoss, kvstore.ErrCorrupt, rediscopy.ErrDataLoss}},
 	{exitDisk, []error{kvstore.ErrNoSpace, kvstore.ErrReadOnly}},
 	{exitConflict, []error{kvstore.ErrConflict, kvstore.ErrTooManySiblings, kvstore.ErrWrongType, kvstore.ErrOverflow, kvstore.ErrAborted}},
-	{exitInvalid, []error{kvstore.ErrInvalid, kvstore.ErrKeyTooLarge, kvstore.ErrValueTooLarge, lsm.ErrInvalid}},
+	{exitInvalid, []error{kvstore.ErrInvalid, kvstore.ErrKeyTooLarge, kvstore.ErrValueTooLarge, lsm.ErrInvalid, records.ErrNoExpiryField}},
 	{exitNotFound, []error{kvstore.ErrNotFound}},
 	{exitRetry, []error{kvstore.ErrUnavailable, kvstore.ErrOverloaded, kvstore.ErrNotReady, kvstore.ErrClockSkew, kvstore.ErrClosed,
 		kvstore.ErrTimeout, kvstore.ErrPartial, rediscopy.ErrUnavailable}},

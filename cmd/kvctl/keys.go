@@ -171,7 +171,7 @@ all keys of the cluster are read. A prefix alone leaves out the keys of groups.`
 	limit := f.Uint("limit", 0, "stop after this many keys")
 	keysOnly := f.Bool("keys-only", false, "leave the values out")
 	return withClusterOrArchive(cmd, out, func(ctx context.Context, r *remote, kv kvstore.KV, args []string) (err error) {
-		if len(args) > 0 && f.Changed("prefix") && args[0] != selected.prefix {
+		if arg := cmp.Or(args...); arg != "" && selected.prefix != "" && arg != selected.prefix {
 			return usagef("the prefix %v", errSecondSelector)
 		}
 		selected.prefix = cmp.Or(append(args, selected.prefix)...)

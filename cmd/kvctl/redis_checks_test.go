@@ -164,6 +164,25 @@ func TestRedisVerify(t *testing.T) {
 	})
 }
 
+func TestRedisVerifyComparesWhatRedisCanShow(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	server := startRedis(t)
+	url := redisURL(server)
+	db := listeningNode(t, kvstore.LastWriterWins)
+	require.NoError(t, db.Set("emptied").Add(ctx, "a", kvstore.TTL(time.Hour)))
+	require.NoError(t, db.Set("emptied").Remove(ctx, "a"))
+	require.NoError(t, db.Map("hiding").Register("f").Put(ctx, []byte("text")))
+	require.NoError(t, db.Map("hiding").Counter("f").Add(ctx, 1))
+	require.Regexp(t, "(?s)only the register.*2 exported", runTransfer(t, db, 0, "export", url))
+	for _, command := range []string{"import", "export"} {
+		require.Contains(t, runTransfer(t, db, 0, command, url, "--verify"), "1 equal, 0 different")
+	}
+	redisDo(t, server, "sadd", "emptied", "a")
+	redisDo(t, server, "hset", "hiding", "f", 1)
+	require.Contains(t, runTransfer(t, db, exitDamaged, "export", url, "--verify"), "2 with a different value")
+}
+
 func TestSupportedRedisCommandsAreThoseOfTheServer(t *testing.T) {
 	addr, err := freeAddr()
 	require.NoError(t, err)

@@ -146,7 +146,8 @@ that of 'backup --keep' for the newest backup of each node.`,
 		if dir != "" && len(args) == 0 {
 			args = []string{dir}
 		}
-		if dir != "" && !slices.Contains(args, dir) {
+		isDirFlag := func(arg string) bool { return filepath.Clean(arg) == filepath.Clean(dir) }
+		if dir != "" && !slices.ContainsFunc(args, isDirFlag) {
 			return usagef("--dir and the arguments name different directories; give all of them as arguments")
 		}
 		if len(args) == 0 || maxAge < 0 {

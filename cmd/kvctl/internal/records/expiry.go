@@ -81,6 +81,42 @@ func (o *Options) validateExpiryField() error {
 	return nil
 }
 
+// ErrNoExpiryField means that Options.ExpiryField is probably misspelt.
+var ErrNoExpiryField = errors.New("nothing was stored; correct --expiry-field")
+
+// maxHeldBytes limits the memory for the records that precede the first one with Options.ExpiryField.
+const maxHeldBytes = 32 << 20
+
+// readAllOnceExpiryFieldIsSeen is like readAll, but holds records back until one has Options.ExpiryField. A misspelt
+// name would otherwise store expired records permanently, and a corrected import would skip them, not delete them.
+func (r *Reader) readAllOnceExpiryFieldIsSeen(yield func(Record, error) bool) {
+	const recordOverheadBytes = 100
+	var held []Record
+	size := 0
+	for rec, err := range r.readAll {
+		if err == nil && !r.sawExpiryField {
+			held = append(held, rec)
+			size += len(rec.Key) + len(rec.Value) + recordOverheadBytes
+			if size > maxHeldBytes {
+				break
+			}
+			continue
+		}
+		for ; r.sawExpiryField && len(held) > 0; held = held[1:] {
+			if !yield(held[0], nil) {
+				return
+			}
+		}
+		if !yield(rec, err) {
+			return
+		}
+	}
+	if len(held) > 0 {
+		yield(Record{}, fmt.Errorf("no record up to line %d has the field %.40q, so %w, or add the field to the first record as null",
+			held[len(held)-1].Line, r.options.ExpiryField, ErrNoExpiryField))
+	}
+}
+
 // recognizesExpiryField reports whether one of expiryFields counts as an expiry although the user has not named it.
 func (o *Options) recognizesExpiryField(field string) bool {
 	switch {
@@ -103,7 +139,6 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 	isNamed := r.options.namesExpiryField()
 	if isNamed {
 		fields = []expiryField{r.options.namedExpiryField()}
-		r.sawRecord = true
 		r.sawExpiryField = r.sawExpiryField || f.has(fields[0].name)
 	} else if r.options.ExpiryField != "" {
 		return nil

@@ -86,3 +86,31 @@ func TestMisspeltExpiryFieldFails(t *testing.T) {
 	require.NoError(t, lastError(`{"key":"a","value":1,"ends":null}`))
 	require.NoError(t, lastError(""))
 }
+
+func TestRecordsWaitForTheExpiryField(t *testing.T) {
+	read := func(text string) (keys string, lastErr error) {
+		r, err := NewReader(strings.NewReader(text), Options{ExpiryField: "ends"})
+		require.NoError(t, err)
+		for rec, err := range r.All() {
+			keys += rec.Key
+			lastErr = err
+		}
+		return keys, lastErr
+	}
+	const without = `{"key":"a","value":1}` + "\n" + `{"key":"b","value":1}` + "\n"
+	const with = `{"key":"c","value":1,"ends":60}` + "\n"
+	keys, err := read(without + with + without)
+	require.NoError(t, err)
+	require.Equal(t, "abcab", keys)
+
+	keys, err = read(without + `{"key":"c","value":1,"ends":"soon"}`)
+	require.ErrorContains(t, err, "soon")
+	require.Equal(t, "ab", keys)
+
+	large := `{"key":"a","value":"` + strings.Repeat("v", maxHeldBytes/32) + `"}` + "\n"
+	for _, text := range []string{without, strings.Repeat(large, 32) + with} {
+		keys, err = read(text)
+		require.ErrorIs(t, err, ErrNoExpiryField)
+		require.Empty(t, keys)
+	}
+}

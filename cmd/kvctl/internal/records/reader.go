@@ -106,8 +106,8 @@ type Reader struct {
 	source  decodedInput
 	// warned holds the warnings that were already passed to Options.Note.
 	warned map[string]bool
-	// sawRecord is set once a record was parsed, and sawExpiryField once a record had Options.ExpiryField.
-	sawRecord, sawExpiryField bool
+	// sawExpiryField is set once the file is known to have Options.ExpiryField.
+	sawExpiryField bool
 }
 
 // NewReader detects the format from the start of the file. It fails if the format is unsupported or ambiguous.
@@ -188,25 +188,27 @@ func (r *Reader) Read() (Record, error) {
 	return rec, nil
 }
 
-// All iterates over the results of Read until the file ends.
+// All iterates over the results of Read until the file ends. If the file lacks Options.ExpiryField, it yields
+// ErrNoExpiryField and no record.
 func (r *Reader) All() iter.Seq2[Record, error] {
-	return func(yield func(Record, error) bool) {
-		for {
-			rec, err := r.Read()
-			switch _, refused := err.(*Refusal); {
-			case err == io.EOF && r.options.namesExpiryField() && r.sawRecord && !r.sawExpiryField:
-				yield(rec, fmt.Errorf("no record has the field %.40q, so none got its expiry from it; "+
-					"correct --expiry-field, and import the file again", r.options.ExpiryField))
-				return
-			case err == io.EOF:
-				return
-			case err != nil && !refused:
-				yield(rec, fmt.Errorf("the file was not read to its end: %w", err))
-				return
-			}
-			if !yield(rec, err) {
-				return
-			}
+	if r.options.namesExpiryField() {
+		return r.readAllOnceExpiryFieldIsSeen
+	}
+	return r.readAll
+}
+
+func (r *Reader) readAll(yield func(Record, error) bool) {
+	for {
+		rec, err := r.Read()
+		switch _, refused := err.(*Refusal); {
+		case err == io.EOF:
+			return
+		case err != nil && !refused:
+			yield(rec, fmt.Errorf("the file was not read to its end: %w", err))
+			return
+		}
+		if !yield(rec, err) {
+			return
 		}
 	}
 }
