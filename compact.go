@@ -97,7 +97,8 @@ func (r CompactResult) String() string {
 	}
 	for _, id := range slices.Sorted(maps.Keys(r.OtherColdDirs)) {
 		text += fmt.Sprintf("%s has other cold tables, which are not erased, in %s; delete them unless another node uses them "+
-			"(the list includes the live tables of any member that shares the directory and runs 0.7.0)\n", id, strings.Join(r.OtherColdDirs[id], ", "))
+			"(the list includes the live tables of any member that shares the directory and runs 0.7.0)\n",
+			id, strings.Join(r.OtherColdDirs[id], ", "))
 	}
 	return text + "left alone: backups, checkpoints, exports, snapshots of volumes, directories set aside, " +
 		"and the directories of removed members\n"

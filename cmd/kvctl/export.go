@@ -98,6 +98,12 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 		if err := replaceFile(name, write); err != nil {
 			return fmt.Errorf("exporting to %q: %w", name, err)
 		}
+		if isAddress(name) && !strings.ContainsAny(name, `/\`) {
+			out.notef("warning: this wrote a file named %q; to export to Redis, put redis:// before the address", name)
+		}
+		if e.keys == 0 && (selected.prefix != "" || selected.selectsKeyGroups()) {
+			out.notef("warning: %q now holds no records, because there are no keys %v", name, selected)
+		}
 		if selected.selectsKeyGroups() {
 			e.printIfGrouped(out)
 		}

@@ -178,6 +178,8 @@ func TestRedisVerifyComparesWhatRedisCanShow(t *testing.T) {
 	for _, command := range []string{"import", "export"} {
 		require.Contains(t, runTransfer(t, db, 0, command, url, "--verify"), "1 equal, 0 different")
 	}
+	require.Regexp(t, "(?s)database 0 are left out.*nothing was compared",
+		runTransfer(t, db, 0, "import", url+"/1", "--verify", "--prefix", "typo"))
 	redisDo(t, server, "sadd", "emptied", "a")
 	redisDo(t, server, "hset", "hiding", "f", 1)
 	require.Contains(t, runTransfer(t, db, exitDamaged, "export", url, "--verify"), "2 with a different value")

@@ -115,10 +115,12 @@ func (s *selection) scan(
 	}
 }
 
-// warnIfPattern explains why nothing was selected, if the selection has a wildcard.
+// warnIfPattern explains why nothing was selected, if the selection has a wildcard or its group looks like a prefix.
 func (s *selection) warnIfPattern(out *output) {
 	if strings.ContainsAny(s.String(), wildcards) {
 		out.notef("there are no keys %v; a prefix is not a pattern, so leave out any wildcard", s)
+	} else if name := string(s.group.Group); s.prefix == "" && strings.TrimRight(name, nameSeparators) != name {
+		out.notef("no keys %v were selected; --group takes the whole name of one group, not a prefix", s)
 	}
 }
 

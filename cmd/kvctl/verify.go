@@ -47,6 +47,9 @@ func (v *verification) run(ctx context.Context, connection *redisFlags, url stri
 		return err
 	}
 	printNotes(v.out, notes)
+	if !o.IsExport {
+		printNotes(v.out, server.CheckOtherDatabases(ctx))
+	}
 	selected := selectPrefix(o.Prefix)
 	if _, err := selected.checkGrant(ctx, v.remote, v.out); err != nil {
 		return err
@@ -60,6 +63,7 @@ func (v *verification) run(ctx context.Context, connection *redisFlags, url stri
 		return fmt.Errorf("the comparison is incomplete: %w", err)
 	}
 	if result.Equal+result.Different() == 0 {
+		v.out.notef("warning: nothing was compared; check --prefix, --addr and the database in the URL")
 		selected.warnIfPattern(v.out)
 	}
 	return v.report(result)

@@ -172,6 +172,9 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 			r.scanner.warn(fmt.Sprintf("a %s of 0 is left out, so the record does not expire by it "+
 				"(if 0 means that it is about to expire, as in Redis, write -2)", field.name))
 			continue
+		case isNamed && ttl != 0 && field.unit == time.Second && strings.Trim(text, "0123456789.") == "":
+			r.reportAssumptionOnce(fmt.Sprintf("the number in the field %.40q is read as seconds from now, not as days or a date",
+				r.options.ExpiryField))
 		case isNamed:
 		case isThirdPartyExpiryField(field.name):
 			r.reportAssumptionOnce("the field " + field.name + " is read as the record's expiry; --expiry-field none turns that off")

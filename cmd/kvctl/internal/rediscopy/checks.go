@@ -77,7 +77,7 @@ func (c *Client) CheckReplica(ctx context.Context) (notes []string, err error) {
 
 // CheckSource describes the data that an import leaves out, and what the server's clients would miss in kvstore.
 func (c *Client) CheckSource(ctx context.Context) []string {
-	notes := append(c.checkOtherDatabases(ctx), c.checkCommands(ctx)...)
+	notes := append(c.CheckOtherDatabases(ctx), c.checkCommands(ctx)...)
 	switch policy, err := c.evictionPolicy(ctx); {
 	case err != nil:
 		notes = append(notes, notChecked("whether Redis evicts keys, which kvstore never does", err))
@@ -87,7 +87,8 @@ func (c *Client) CheckSource(ctx context.Context) []string {
 	return notes
 }
 
-func (c *Client) checkOtherDatabases(ctx context.Context) (notes []string) {
+// CheckOtherDatabases names the databases whose keys an import leaves out.
+func (c *Client) CheckOtherDatabases(ctx context.Context) (notes []string) {
 	servers, err := c.readInfo(ctx, "keyspace")
 	if err != nil {
 		return []string{notChecked("whether other databases have keys", err)}
