@@ -152,8 +152,12 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 	if err != nil {
 		return err
 	}
+	level := call.Level
+	if level == Default && coord.Level(db.opts.Read).MayExceedMajority() && watch.IsCappedAtQuorum(ctx) {
+		level = Quorum
+	}
 	woken := run.NewSignal()
-	w, err := db.startWatcher(filter, call.Level, call.Heartbeat, woken.Set)
+	w, err := db.startWatcher(filter, level, call.Heartbeat, woken.Set)
 	if err != nil {
 		return err
 	}

@@ -81,6 +81,9 @@ func (w *watcher) initFromOptions(call *kvstore.Call) (err error) {
 		// Use the client's default read level. ResolveConsistencyLevel never fails if its first argument is Default.
 		w.startRequest.Level, _ = watch.ResolveConsistencyLevel(coord.Default, coord.Level(w.client.opts.Read), math.MaxInt)
 	}
+	if call.Level == kvstore.Default && watch.IsCappedAtQuorum(w.ctx) {
+		w.startRequest.Level = w.capAtQuorum(w.startRequest.Level)
+	}
 	w.local = isLocalLevel(w.startRequest.Level)
 	w.hasKey = true
 	if _, ofGroup := group.ParsePrefix(call.Prefix); ofGroup {
@@ -91,6 +94,20 @@ func (w *watcher) initFromOptions(call *kvstore.Call) (err error) {
 	}
 	w.differ, err = watch.NewStateDiffer[*wire.Item](w.startRequest.KeyFilter, string(call.WatchCursor))
 	return err
+}
+
+// capAtQuorum lowers a level such as All to Quorum. The client does not know the nodes' default level, so it replaces
+// Default only in a single data centre, where no level of a watch is cheaper than Quorum.
+func (w *watcher) capAtQuorum(level coord.Level) coord.Level {
+	if level.MayExceedMajority() || (level == coord.Default && hasOneDataCenter(w.client.members.table.Load().ring)) {
+		return coord.Quorum
+	}
+	return level
+}
+
+func hasOneDataCenter(r *ring.Ring) bool {
+	isElsewhere := func(n ring.Node) bool { return n.DataCenter != r.Nodes()[0].DataCenter }
+	return r != nil && !slices.ContainsFunc(r.Nodes(), isElsewhere)
 }
 
 // runWithFailover runs the watch until it ends, switching nodes after each failure.

@@ -7,6 +7,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/watch"
 )
 
 // awaitNextAttempt waits until it is worth trying for the lock again. It returns an error only if ctx ends.
@@ -139,7 +140,8 @@ func (c *contender) watchWhile(ctx context.Context, name string, condition func(
 		return conditionUnknown
 	}
 	seen := conditionUnknown
-	for e, err := range watcher.Watch(ctx, kvstore.Key(name)) {
+	// A lock needs only a majority. At a default level of All, the watch would miss hand-overs while an owner is down.
+	for e, err := range watcher.Watch(watch.CapAtQuorum(ctx), kvstore.Key(name)) {
 		var it kvstore.Item
 		switch {
 		case err != nil && ctx.Err() != nil:

@@ -213,6 +213,17 @@ func NewKeyFilter(key, prefix, scanCursor string) (wire.KeyFilter, error) {
 	return wire.KeyFilter{Key: prefix, Prefix: true}, nil
 }
 
+type quorumCapKey struct{}
+
+// CapAtQuorum returns a context in which a watch lowers a default level such as All to Quorum. Unlike an explicit
+// Quorum, it keeps a default of LocalQuorum, which needs no round trip to another data centre.
+func CapAtQuorum(ctx context.Context) context.Context {
+	return context.WithValue(ctx, quorumCapKey{}, true)
+}
+
+// IsCappedAtQuorum reports whether ctx derives from CapAtQuorum.
+func IsCappedAtQuorum(ctx context.Context) bool { return ctx.Value(quorumCapKey{}) != nil }
+
 // ResolveConsistencyLevel returns the consistency level for a watch's reads, which must reach a majority of the
 // replicas in order to overlap with writes. For LocalQuorum, only the replicas in this data centre count.
 // Requesting a level below a majority is an error. If no level is requested, the result is defaultReadLevel, raised

@@ -144,7 +144,7 @@ var graph = map[string]edges{
 	"backup":       {imports: part(".", "internal/base/filename", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/bridge", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "internal/base/settings", "internal/base/cursor", "internal/base/buffers", "internal/bridge", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
-	"lock":         {imports: []string{".", "internal/bridge", "client", "internal/coord", "internal/base/errs", "internal/base/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
+	"lock":         {imports: []string{".", "internal/bridge", "client", "internal/coord", "internal/watch", "internal/base/errs", "internal/base/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
 	"typed":        {imports: []string{".", "internal/base/run"}, tests: []string{"internal/test/sim", "kvtest"}},
 	"internal/web": {imports: []string{"internal/base/access", "internal/base/outlet", "internal/base/run", "internal/secret"}},
 
