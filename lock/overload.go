@@ -62,7 +62,7 @@ func (c *contender) hasMissedTurn(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout/4)
 	defer cancel()
 	_, err := c.kv.Get(ctx, c.name, kvstore.Quorum)
-	return err != nil
+	return errors.Is(err, kvstore.ErrNotFound)
 }
 
 // recordEndOfWait updates the flags that the waiter stores as it leaves the queue.
