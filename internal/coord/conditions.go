@@ -66,9 +66,6 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 }
 
 // levelOfConditionalWrite returns w.RequestedLevel, or Strong if the majority that Paxos reaches is enough.
-//
-// Touch takes no level, so its caller could not lower a default such as All. It therefore keeps working with a
-// majority while owners are down.
 func (c *Coordinator) levelOfConditionalWrite(w *Write) Level {
 	level := w.RequestedLevel
 	v := c.cluster.View()
@@ -78,11 +75,6 @@ func (c *Coordinator) levelOfConditionalWrite(w *Write) Level {
 	partition := v.Partition(unsafeKeyBytes(w.Key))
 	if level > AtLeast && int(level-AtLeast) <= replica.Majority(len(v.Ring.Owners(partition))) {
 		return Strong
-	}
-	if w.Touch {
-		if _, _, err := chooseTargets(v, partition, &QuorumFailure{Op: w.Op, Key: w.Key, Level: level}, nil); err != nil {
-			return Strong
-		}
 	}
 	return level
 }
