@@ -18,12 +18,25 @@ import (
 
 // Consistency is a consistency level: how many of a key's owners must respond before a call returns. Pass it as an
 // option, as in db.Get(ctx, k, kvstore.One). If a call has several levels, the last one applies.
+//
+// A Consistency is not a number of replicas: the number 4 is LocalOne, and 3 is All. For a count, use [AtLeast].
+//
+// # Mixing levels can lose writes
+//
+// Strong calls consult only a majority of a key's owners. They include [DB.Touch], conditional writes and, by
+// default, [DB.Update] and changes of counters, sets and maps. That majority may not yet have a write that was
+// acknowledged at a low level: One, LocalOne, LocalQuorum with several data centres, or AtLeast with less than a
+// majority. The strong call can then discard the put, or undo the delete, permanently. This needs no failure, and
+// is common on a healthy cluster if one call immediately follows the other. The same applies to [Sloppy] writes.
+//
+// If you use strong calls on a key, make all its writes at Quorum or above. Reads may use any level.
 type Consistency uint8
 
 const (
 	// Default selects Options.Read or Options.Write.
 	Default Consistency = iota
-	// One requires a response from one owner.
+	// One requires a response from one owner. A read at One may miss acknowledged writes. A write at One can be
+	// lost with one disk, or discarded by a later Update or other strong call; see [Consistency].
 	One
 	// Quorum requires a majority of the owners. If reads and writes both use this level, a read sees every
 	// previously acknowledged write.
@@ -124,6 +137,8 @@ func (ttlOption) putOption() {}
 // TTL makes the value expire d after the write's timestamp. The duration is truncated to milliseconds and must be
 // at least 1 ms, so TTL(0) causes ErrInvalid. For a value that never expires, omit the option. On a counter, set or
 // map, the TTL applies to the key's whole value.
+//
+// A later Put or Update removes the expiry, unless it sets a new one or has [KeepTTL].
 func TTL(d time.Duration) PutOption { return ttlOption(d) }
 
 // An expiresOption is an expiry time in Unix milliseconds, or 0 for no expiry.
@@ -152,7 +167,8 @@ const (
 	// succeeds.
 	//
 	// A condition raises the consistency level of its call to Strong. If the level needs more than a majority, as
-	// All and EachQuorum do, the call also waits for those owners.
+	// All and EachQuorum do, the call also waits for those owners. The condition may miss a write at a low level
+	// such as One, which can then be lost; see [Consistency].
 	IfAbsent ifAbsentOption = 1
 
 	// KeepTTL makes a Put or Update keep the value's current expiry. A TTL in the same call applies only if the key
@@ -161,7 +177,8 @@ const (
 
 	// Sloppy lets a Put or Delete succeed when fewer owners are up than its consistency level requires. For each
 	// owner that is down, another member stores the write durably as a hint and counts towards the level. Reads do
-	// not consult hints, so the write may be invisible at every level until the hints are delivered.
+	// not consult hints, so the write may be invisible at every level until the hints are delivered. A strong
+	// call in that time can discard it; see [Consistency].
 	//
 	// Sloppy causes ErrInvalid unless the cluster was formed with Options.SloppyQuorum. A causal write still needs
 	// one live owner to coordinate it.

@@ -176,9 +176,12 @@ var _ Store = (*DB)(nil)
 // If the key is written while fn runs, fn runs again on the new value, up to 8 times, after which Update returns a
 // [ConflictError]. Therefore fn should have no side effects. It may call the DB, but must not write the same key.
 //
-// By default, Update is atomic, like a call at [Strong]. It never undoes an acknowledged delete, and fn takes
-// effect exactly once in the surviving value, so increments add up. This holds under LastWriterWins at every level
-// that needs a majority or more, and at Strong under any resolver.
+// By default, Update is atomic, like a call at [Strong]. It never undoes a delete that was acknowledged at Quorum
+// or above, and fn takes effect exactly once in the surviving value, so increments add up. This holds under
+// LastWriterWins at every level that needs a majority or more, and at Strong under any resolver.
+//
+// An atomic Update can miss and discard an acknowledged put or delete that used [Sloppy] or a low level such as
+// [One], even on a healthy cluster. Do not mix them on one key; see [Consistency].
 //
 // Update is not atomic at levels below a majority, at local or sloppy levels, or under other resolvers unless the
 // level is Strong. Nor is it atomic in a cluster below format 3 (see [DB.Upgrade]).
@@ -290,6 +293,8 @@ func (ifUnchangedOption) deleteOption() {}
 // Expiry counts as a change. The zero Version matches a key that was never written or whose tombstone has been
 // purged; to create a key, use [IfAbsent]. A call with an unknown outcome is safe to retry, because it cannot take
 // effect twice.
+//
+// The condition may miss a write at a low level such as [One], which can then be lost. See [Consistency].
 func IfUnchanged(v Version) WriteOption { return ifUnchangedOption{v} }
 
 type keepTTLOption uint8
@@ -310,6 +315,9 @@ var _ Toucher = (*DB)(nil)
 // Touch makes the key's value expire ttl from now, without changing the value or its version. It runs at
 // consistency level [Strong]. It returns ErrNotFound if the key is deleted or has expired, and ErrConflict if the
 // key has siblings. Siblings that are counters, sets or maps are merged instead, and the result has a new version.
+//
+// Touch can undo an acknowledged put or delete that used [Sloppy] or a low level such as [One], even on a healthy
+// cluster. See [Consistency].
 func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	run.GrowStack()
 	var w coord.Write // A composite literal would double the size of the stack frame.

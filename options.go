@@ -62,6 +62,9 @@ type Options struct {
 	// Seeds lists the nodes through which to join, as "host:port", "dns://name:port" or "srv://name". It may
 	// include this node's address. Seeds are retried indefinitely. A node may join at any time, and then receives
 	// its share of the data. If the seeds belong to different clusters, the node joins none of them.
+	//
+	// A node that has already run alone remains a separate cluster, and still passes Ready and Health. To join
+	// another cluster, it needs an empty directory.
 	Seeds []string
 	// Expect is the number of seeds needed to form a new cluster. The cluster forms when that many seeds reach each
 	// other and none belongs to a cluster yet. They wait up to 5 s for the remaining seeds, and then every node
@@ -181,6 +184,11 @@ type Options struct {
 	// Consistency and durability.
 
 	// Read and Write are the consistency levels of calls that specify none. The default is Quorum.
+	//
+	// They are not numbers of replicas: Write: 4 compiles, but means LocalOne. For four replicas, use AtLeast(4).
+	//
+	// If Write needs less than a majority, as One does, a later Touch, conditional write or Update at Quorum can
+	// discard an acknowledged write, even on a healthy cluster. See [Consistency].
 	Read, Write Consistency
 	// Conflicts determines how concurrent writes are resolved: LastWriterWins (the default), KeepSiblings or
 	// MergeFunc(fn). It should be the same on all nodes.
@@ -227,7 +235,8 @@ type Options struct {
 	// See lsm.Options for how it is divided.
 	//
 	// Indexes and filters may use nearly half of the budget. They need about 2 bytes per key with 100-byte values,
-	// and 8 with 1 kB values. If they do not fit, a Get needs two disk reads.
+	// and 8 with 1 kB values. If they do not fit, a Get needs two disk reads. The node warns before they fill
+	// their share, so allow a budget of three to four times their size.
 	//
 	// The send queue for a slow peer may exceed the budget by MemoryBytes/64 or by 16 MiB, whichever is more. A
 	// budget below 64 MiB does not cover the overhead of the process.

@@ -70,10 +70,10 @@ type Copy struct {
 	Partitions, Lacking int
 }
 
-// Check verifies every byte of the given backups, checkpoints or directories of stopped nodes, and determines
-// whether together they contain all of a cluster's data. It starts no node and writes nothing. For a directory
-// written by kvstore.DB.BackupIncremental, it checks the newest backup and, if that lacks data, also the newest
-// complete backup.
+// Check verifies the checksums of all data in the given backups, checkpoints or directories of stopped nodes, and
+// determines whether together they contain all of a cluster's data. It starts no node and writes nothing. For a
+// directory written by kvstore.DB.BackupIncremental, it checks the newest backup and, if that lacks data, also the
+// newest complete backup.
 //
 // The set is complete if every write at consistency level Quorum or LocalQuorum must be in at least one copy. That
 // takes enough replicas of each partition, such as two of three, not counting replicas that lacked data. With

@@ -35,6 +35,9 @@ type Options struct {
 	Zone string
 	// Read and Write are the consistency levels of calls that specify none. They default to the nodes' levels. Read
 	// does not affect the read inside an Update or inside a change of a counter, set or map.
+	//
+	// They are not numbers of replicas; for a count, use [kvstore.AtLeast]. A write at a low level such as One can
+	// be lost even on a healthy cluster; see [kvstore.Consistency].
 	Read, Write kvstore.Consistency
 	// Timeout limits Dial, each call including its retries, and each page of a scan, unless the context has an
 	// earlier deadline. The default is 10 s.
