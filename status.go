@@ -334,9 +334,9 @@ func (db *DB) inferClusterStatusLocally(r *statusReport) (members []inspect.Memb
 }
 
 // EstimatedKeys returns the approximate number of keys in the cluster, based on the members that respond. It
-// queries them at most once a second, waits up to 80 ms plus two round trips, and reads no data. Expired keys,
-// overwrites, and causal or conditional deletes inflate the estimate until a member next samples its data. For an
-// exact count, use Scan.
+// queries them at most once a second, waits up to 80 ms plus two round trips, and reads nothing from disk. In all but
+// very small stores, expired keys, overwrites, and causal or conditional deletes inflate the estimate until a member
+// next samples its data. For an exact count, use Scan.
 func (db *DB) EstimatedKeys() int64 {
 	v := db.cluster.View()
 	if v == nil {

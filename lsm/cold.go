@@ -95,6 +95,7 @@ func (t *Tree) pickTableForColdTier() (*run, *tableFile) {
 func (t *Tree) moveTableToCold(r *run, f *tableFile) error {
 	cold := &tableFile{t: t, Table: f.Table, walCopiesUntil: f.walCopiesUntil, purged: f.purged, firstUnpurged: f.firstUnpurged}
 	cold.systemBalance = f.systemBalance
+	cold.summaries = f.summaries
 	cold.Cold = true
 	pinned := t.pinTable(f.ID)
 	if pinned != f {

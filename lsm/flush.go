@@ -306,6 +306,7 @@ type runWriter struct {
 	slice     int
 	run       uint64 // ID of the current run: the number of its first table
 	lastToken uint64
+	records   uint64          // number of records written so far
 	current   *pendingTable   // the table being written; nil between tables
 	finishing []*pendingTable // the tables being finished, oldest first
 	tables    []*tableFile
@@ -321,6 +322,7 @@ type pendingTable struct {
 	firstUnpurged     unpurgedRecord
 	hasCausalOrSystem bool
 	systemBalance     int64
+	summaries         []recordSummary
 	// table and err are the result of finish, and are valid once done is closed. The table takes ownership of the
 	// open file later, in awaitPendingTables.
 	table *tableFile
@@ -335,6 +337,7 @@ func (b *pendingTable) finish(t *Tree) {
 		b.Meta = meta
 		b.table = &tableFile{t: t, Table: b.Table, firstUnpurged: b.firstUnpurged, onlyPlainUserRecords: !b.hasCausalOrSystem}
 		b.table.systemBalance = b.systemBalance
+		b.table.summaries = b.summaries
 		if err = b.table.loadMetadata(table.WithCachedTail(b.file, meta)); err != nil {
 			_ = b.table.discard() // This only frees memory, so it cannot fail.
 		}
@@ -415,6 +418,7 @@ func (o *runWriter) ensureTableFor(token, maxBytes uint64) error {
 // for each record added to that table.
 func (o *runWriter) noteRecord(r *Record) {
 	o.lastToken = r.Token
+	o.summarizeIfSmall(r)
 	if r.Token >= FirstSystemToken {
 		o.current.hasCausalOrSystem = true
 		o.current.systemBalance += keyBalance(r)

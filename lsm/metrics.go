@@ -239,15 +239,23 @@ func (m Metrics) SpaceAmplification() float64 {
 	return 1
 }
 
-// EstimatedKeys estimates the number of live keys, excluding system keys. It does no I/O and relies on the last
-// background sample. Memtables are sampled only while the tree is idle or low on space. In data that has not been
-// sampled, each value counts as a new key and each tombstone as a removed key.
+// EstimatedKeys estimates the number of live keys, excluding system keys. It does no I/O. A tree of up to 1,000
+// records is usually counted. Otherwise the estimate relies on the last background sample. Memtables are sampled only
+// while the tree is idle or low on space. In data that has not been sampled, each value counts as a new key and each
+// tombstone as a removed key.
 func (t *Tree) EstimatedKeys() int64 {
 	v := t.acquireVersion(0)
 	if v == nil {
 		return 0
 	}
 	defer t.releaseVersion(v, 0)
+	if v.canCountKeys() {
+		return v.countKeys(t.o.Now().UnixMilli())
+	}
+	return v.estimateKeysFromSamples()
+}
+
+func (v *version) estimateKeysFromSamples() int64 {
 	keys := float64(v.netKeysAddedByMemtables() - v.mems[len(v.mems)-1].keyOvercount.Load())
 	for _, runs := range v.slices {
 		for _, r := range runs {

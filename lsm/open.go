@@ -532,6 +532,7 @@ func (r *recovery) installFirstVersion(state *manifest.State) {
 		for _, f := range state.Tables {
 			all = append(all, &tableFile{t: t, Table: f, systemBalance: t.readSystemBalance(&f)})
 		}
+		t.loadSummaries(all)
 		v.replaceRuns(nil, all)
 	})
 }

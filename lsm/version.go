@@ -107,6 +107,8 @@ type tableFile struct {
 	// systemBalance is the number of system records that are not tombstones, minus the number that are. It is 0 for a
 	// large table from before Open.
 	systemBalance int64
+	// summaries describes the records of a table in a small tree. It is valid only if it has Count entries.
+	summaries []recordSummary
 	// purged is set if compacting this table again would probably drop no more tombstones. For that, the table must
 	// come from a compaction of all runs of its keyspace slice. The estimated tombstone GC horizon must also have
 	// passed all of the table's records by then.
