@@ -72,9 +72,13 @@ func formatKeyOrGroup(n report.Name) string {
 	case report.Group:
 		text = fmt.Sprintf("group %q", n.Group)
 	case report.Prefix:
-		text = fmt.Sprintf("scan for prefix %q", n.Key)
-		if n.Key == "" {
+		switch n.Key {
+		case "":
 			text = "scan of all keys"
+		case groupMarker:
+			text = "scan of all groups"
+		default:
+			text = fmt.Sprintf("scan for prefix %q", n.Key)
 		}
 	case report.Hidden:
 		text = "(hidden)"

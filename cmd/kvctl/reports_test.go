@@ -20,3 +20,13 @@ func TestCollapseFailures(t *testing.T) {
 	latest.Error = "overloaded (latest of 3)"
 	require.Equal(t, []report.SlowCall{latest, slow, slow, get}, got)
 }
+
+func TestScansAreNamedInWords(t *testing.T) {
+	for prefix, want := range map[report.Text]string{
+		"":          "scan of all keys",
+		groupMarker: "scan of all groups",
+		"user/":     `scan for prefix "user/"`,
+	} {
+		require.Equal(t, want, formatKeyOrGroup(report.Name{Kind: report.Prefix, Key: prefix}))
+	}
+}
