@@ -103,6 +103,10 @@ export const empty = (message) => h("p", { class: "empty" }, message);
  */
 export function nameOf({ kind, group = "", key = "", truncated, query }) {
   if (!kind || kind === "hidden") return h("span", { class: "muted" }, kind ? "(hidden key)" : none);
+  // The byte 0xff starts every key that belongs to a group.
+  if (kind === "prefix" && typeof key !== "string" && atob(key.base64) === "\xff") {
+    return h("span", { class: "name" }, h("span", { class: "badge muted" }, "scan of all groups"));
+  }
   const parts = [
     kind === "group" && h("span", { class: "badge muted" }, "group"),
     kind === "group key" && h("span", { class: "muted" }, text(group), " › "),
