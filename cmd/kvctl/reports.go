@@ -178,8 +178,8 @@ calls on the key, or for the caller's function. Calls are kept for up to an hour
 		}
 		if len(rows) == 0 {
 			out.notef("no slow or failed calls in the last hour")
-		} else if earlier := len(list.Rows) - len(rows); earlier > 0 {
-			defer out.notef("%d earlier calls; --limit 0 shows all", earlier)
+		} else if omitted := len(list.Rows) - len(rows); omitted > 0 {
+			defer out.notef("%d more rows; --limit 0 shows all", omitted)
 		}
 		return printRows(out, rows, len(rows), "took\tage\tnode\tcall\twaited for\tresult\tkey", formatSlowCall)
 	})
