@@ -84,6 +84,10 @@ func (b dbInternals) Hold() { b.db.cluster.BeginSendBatch() }
 
 func (b dbInternals) Release() { b.db.cluster.EndSendBatch() }
 
+func (b dbInternals) ShareCall(ctx context.Context) bridge.SharedCall {
+	return b.db.calls.ShareCall(ctx)
+}
+
 func (b dbInternals) Step(ctx context.Context, key string, step *coord.Step, updateValue func(Item) ([]byte, error), level Consistency) error {
 	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, updateValue)
 	return err

@@ -21,6 +21,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/owner"
+	"example.com/kvstore/internal/inspect/timing"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -37,8 +38,8 @@ func (s clientHandler) Peek(key string, level coord.Level) (wire.Item, bool) {
 	}
 	defer db.life.Calls.Leave()
 	level = cmp.Or(level, coord.Level(db.opts.Read))
-	var watch stopwatch
-	watch.initForGetCall(db, Consistency(level))
+	var watch timing.Stopwatch
+	watch.InitForGetCall(&db.calls, level)
 	got, ok := db.coord.TryGetWithoutBlocking(key, level)
 	if !ok {
 		return wire.Item{}, false
@@ -47,7 +48,7 @@ func (s clientHandler) Peek(key string, level coord.Level) (wire.Item, bool) {
 	if err != nil || db.needsExpiryCheck(Consistency(level), &it, &got.Record) {
 		return wire.Item{}, false
 	}
-	watch.recordSingleKeyCall(context.Background(), key, nil)
+	watch.RecordSingleKeyCall(context.Background(), key, nil)
 	return it.toWire(), true
 }
 
@@ -163,19 +164,19 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	}
 	scan := s.db.coord.NewScan(coord.Level(level), query)
 	scan.Resume(q.Number)
-	timer := s.db.newScanTimer(query.Prefix)
-	timer.isNew = q.Number == 0
-	if q.Number != 0 || timer.readsAllKeys() {
-		timer.resume(scan)
+	timer := s.db.calls.NewScanTimer(query.Prefix)
+	timer.IsNew = q.Number == 0
+	if q.Number != 0 || timer.ReadsAllKeys() {
+		timer.Resume(scan)
 	}
-	watch := s.db.startStopwatch(callScan, level)
+	watch := s.db.calls.Start(timing.Scan, coord.Level(level))
 	results, from, more, err := s.nextAuthorizedPage(ctx, scan, q.Caller)
-	timer.recordPage(ctx, &watch, err)
+	timer.RecordPage(ctx, &watch, err)
 	var page wire.ReplyPage
 	page.Lender = scan
 	added := page.Add(results)
 	if more || added < len(results) {
-		timer.pause(scan, more)
+		timer.Pause(scan, more)
 	}
 	if added < len(results) {
 		page.More = true

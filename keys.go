@@ -10,6 +10,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/inspect/timing"
 	"example.com/kvstore/internal/strong"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/vclock"
@@ -49,20 +50,20 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 			return Item{Key: key}, err
 		}
 	}
-	var watch stopwatch
-	watch.initForGetCall(db, level)
-	got, err := db.coord.Get(ctx, key, coord.Level(level), watch.startAt)
+	var watch timing.Stopwatch
+	watch.InitForGetCall(&db.calls, coord.Level(level))
+	got, err := db.coord.Get(ctx, key, coord.Level(level), watch.StartAt)
 	if err != nil {
 		err = db.toPublicError(err)
-		watch.recordSingleKeyCall(ctx, key, err)
+		watch.RecordSingleKeyCall(ctx, key, err)
 		return Item{Key: key}, err
 	}
 	it, err := db.itemFromReadResult(level, key, got.Record, db.cluster.NowForExpiry)
 	if err == nil && db.needsExpiryCheck(level, &it, &got.Record) {
-		watch.start()
+		watch.Start()
 		it, err = db.confirmExpiryWithOwners(ctx, level, it, got)
 	}
-	watch.recordSingleKeyCall(ctx, key, err)
+	watch.RecordSingleKeyCall(ctx, key, err)
 	if err == nil && !it.found {
 		err = ErrNotFound
 	}
@@ -87,7 +88,7 @@ func (db *DB) Put(ctx context.Context, key string, value []byte, opts ...PutOpti
 		it, err := db.update(ctx, w, func(Item) ([]byte, error) { return value, nil })
 		return it.Version, err
 	}
-	return db.write(ctx, callPut, &w)
+	return db.write(ctx, timing.Put, &w)
 }
 
 // Delete removes the key's value, and succeeds even if there is none. It writes at the consistency level in opts,
@@ -97,12 +98,12 @@ func (db *DB) Delete(ctx context.Context, key string, opts ...DeleteOption) erro
 	w := coord.Write{Op: coord.OpDelete, Key: key}
 	err := applyOptions(&w, opts)
 	if err == nil {
-		_, err = db.write(ctx, callDelete, &w)
+		_, err = db.write(ctx, timing.Delete, &w)
 	}
 	return err
 }
 
-func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version, error) {
+func (db *DB) write(ctx context.Context, call timing.Kind, w *coord.Write) (Version, error) {
 	if err := db.prepareWrite(w, db.opts.Write); err != nil {
 		return Version{}, err
 	}
@@ -119,13 +120,13 @@ func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version
 			return Version{}, err
 		}
 	}
-	watch := db.startStopwatch(call, Consistency(w.Level))
+	watch := db.calls.Start(call, w.Level)
 	version, err := db.coord.Put(ctx, w)
 	err = db.toPublicError(err)
 	if e, ok := err.(*ConflictError); ok {
 		e.Refused = w.IsConditional()
 	}
-	watch.recordSingleKeyCall(ctx, w.Key, err)
+	watch.RecordSingleKeyCall(ctx, w.Key, err)
 	return Version{version}, err
 }
 
@@ -228,13 +229,13 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 			return Item{Key: key}, err
 		}
 	}
-	watch := db.startStopwatch(callUpdate, Consistency(w.Level))
+	watch := db.calls.Start(timing.Update, w.Level)
 	var shown Item
 	wrote, err := db.coord.Update(ctx, &w, func(siblings vclock.Set, now time.Time) (coord.Write, error) {
-		before := watch.elapsed()
+		before := watch.Elapsed()
 		shown = db.opts.Conflicts.resolveSiblings(key, siblings, now, w.Step != nil)
 		next, err := db.runUpdateFunc(w, shown, fn)
-		watch.inFunction += watch.elapsed() - before
+		watch.InFunction += watch.Elapsed() - before
 		if w.Step != nil && next.Op == coord.OpUpdate {
 			next.Expires = unixMillisOrZero(w.Step.Expires)
 		}
@@ -244,7 +245,7 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	if !aborted {
 		err = db.toPublicError(err)
 	}
-	watch.recordSingleKeyCall(ctx, key, err)
+	watch.RecordSingleKeyCall(ctx, key, err)
 	switch {
 	case aborted:
 		return shown, err
@@ -328,7 +329,7 @@ func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	if err := applyOptions(&w, []PutOption{TTL(ttl)}); err != nil {
 		return err
 	}
-	_, err := db.write(ctx, callUpdate, &w)
+	_, err := db.write(ctx, timing.Update, &w)
 	return err
 }
 

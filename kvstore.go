@@ -11,7 +11,6 @@ import (
 
 	"example.com/kvstore/internal/backup/archiver"
 	"example.com/kvstore/internal/base/access"
-	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/outlet"
 	"example.com/kvstore/internal/base/run"
@@ -21,6 +20,7 @@ import (
 	"example.com/kvstore/internal/erase"
 	"example.com/kvstore/internal/inspect"
 	"example.com/kvstore/internal/inspect/limits"
+	"example.com/kvstore/internal/inspect/timing"
 	"example.com/kvstore/internal/repair"
 	"example.com/kvstore/internal/repair/hints"
 	"example.com/kvstore/internal/repair/move"
@@ -66,15 +66,8 @@ type DB struct {
 
 	probes     latestHealthProbe
 	wasHealthy atomic.Bool
-	latencies  latencyRecorderPointer
 
-	hotKeys  *activity.HotKeys
-	slowLog  activity.SlowLog
-	failures activity.FailureWindow
-	scans    activity.PausedScans
-	// hasRunRedisBatch is set once a Redis server has executed commands as a batch. Until then, calls can skip searching
-	// their context for a redisBatchContext.
-	hasRunRedisBatch atomic.Bool
+	calls timing.Recorder
 }
 
 // Open opens the node whose data is in dir, creating it if necessary. If dir is "", the node keeps everything in
@@ -169,8 +162,6 @@ func startNode(dir string, o *Options) (*DB, error) {
 func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	o := &db.opts
 	life := db.life
-	db.hotKeys = activity.NewHotKeys()
-	db.failures.CountKeys = db.countCoordinatedKeys
 	replies := new(transport.Flusher)
 	if db.store, err = store.Open(life, o.storeConfig(dir, replies.Flush)); err != nil {
 		return err
@@ -191,8 +182,9 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	}
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.dataLossCallbacks())
 	coordConfig := o.coordConfig()
-	coordConfig.OnForwardedCall = db.logForwardedCallIfSlow
+	coordConfig.OnForwardedCall = db.calls.LogForwardedCallIfSlow
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, coordConfig)
+	db.initCallRecorder()
 	var archiveKeep erase.RetentionFunc
 	if db.archiver != nil {
 		archiveKeep = db.archiver.LongestRetention

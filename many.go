@@ -8,6 +8,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/inspect/timing"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/replica"
 )
@@ -54,7 +55,7 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, for
 			return nil, err
 		}
 	}
-	watch := db.startStopwatch(callGetMany, level)
+	watch := db.calls.Start(timing.GetMany, coord.Level(level))
 	var items []Item
 	packing := coord.Packed
 	if forClient == nil {
@@ -90,7 +91,7 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, for
 		db.confirmExpiriesWithOwners(ctx, &expiryCheckBatch{level, keys, got, items, failed}, expired, began.Add(db.life.MaxRequest))
 	}
 	err := db.batchError(keys, failed, true)
-	watch.recordBatchCall(ctx, keys, failed)
+	watch.RecordBatchCall(ctx, keys, failed)
 	return items, err
 }
 
@@ -166,7 +167,7 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 	if err != nil {
 		return err
 	}
-	watch := db.startStopwatch(callApply, level)
+	watch := db.calls.Start(timing.Apply, coord.Level(level))
 	keys := make([]string, b.Len())
 	writes := writeSlices.Get(b.Len())
 	failed := make([]error, b.Len())
@@ -185,6 +186,6 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 	}
 	db.coord.PutMany(ctx, writes, failed)
 	err = db.batchError(keys, failed, false)
-	watch.recordBatchCall(ctx, keys, failed)
+	watch.RecordBatchCall(ctx, keys, failed)
 	return err
 }

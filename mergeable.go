@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/siblings"
+	"example.com/kvstore/internal/inspect/timing"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
@@ -131,12 +132,12 @@ func (db *DB) mutate(ctx context.Context, w *coord.Write, level Consistency) (wr
 			return written, err
 		}
 	}
-	watch := db.startStopwatch(callMutate, level)
+	watch := db.calls.Start(timing.Mutate, coord.Level(level))
 	w.Op = coord.OpUpdate
 	w.Level = coord.Level(level)
 	written, err = db.coord.Mutate(ctx, w)
 	err = db.toPublicError(err)
-	watch.recordSingleKeyCall(ctx, w.Key, err)
+	watch.RecordSingleKeyCall(ctx, w.Key, err)
 	return written, err
 }
 

@@ -1,14 +1,13 @@
 package kvstore
 
 import (
+	"errors"
 	"fmt"
-	"runtime"
-	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/inspect/timing"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/transport"
@@ -210,114 +209,37 @@ type Latency struct {
 	Within []uint64
 }
 
-type callKind uint8
-
-const (
-	callGet callKind = iota
-	callGetMany
-	callScan
-	callPut // callPut and all later kinds are writes
-	callDelete
-	callUpdate
-	callApply
-	callMutate
-)
-
-func (c callKind) isWrite() bool { return c >= callPut }
-
-var (
-	callLabels = [...]string{"get", "get_many", "scan", "put", "delete", "update", "apply", "mutate"}
-	// levelLabels contains the metric label of each consistency level, starting with One. All AtLeast levels share
-	// the last label.
-	levelLabels = [Strong + 1]string(append(consistencyNames("_"), "at_least"))
-	// latencyBounds contains the upper bounds of the histogram buckets, from 1 µs to 10 s.
-	latencyBounds = [...]time.Duration{1e3, 5e3, 25e3, 1e5, 25e4, 5e5, 1e6, 25e5, 5e6, 1e7, 25e6, 5e7, 1e8, 25e7, 5e8, 1e9, 25e8, 5e9, 1e10}
-)
-
-// A latencyHistogramShard is one shard of the latency counters, indexed by call, level and bucket.
-type latencyHistogramShard [len(callLabels)][len(levelLabels)][len(latencyBounds) + 1]struct{ calls, nanos atomic.Uint64 }
-
-// A latencyRecorder holds the latency histograms, with one stripe per processor to avoid cache line contention.
-type latencyRecorder struct {
-	stripes []latencyHistogramShard
-	// localStripe picks the shard of counters that a call updates. A sync.Pool tends to return the same shard on
-	// the same processor, which avoids contention.
-	localStripe sync.Pool
-}
-
-// A latencyRecorderPointer points to a node's latency histograms. It is nil until DB.MeasureLatencies is called.
-type latencyRecorderPointer = atomic.Pointer[latencyRecorder]
-
 // MeasureLatencies turns on the histograms in Metrics.Latencies, at a cost of two clock reads per call. Calling it
 // again has no effect. It is called by admin.Handler.
-func (db *DB) MeasureLatencies() {
-	l := &latencyRecorder{stripes: make([]latencyHistogramShard, runtime.GOMAXPROCS(0))}
-	var turn atomic.Uint32
-	l.localStripe.New = func() any { return &l.stripes[turn.Add(1)%uint32(len(l.stripes))] }
-	db.latencies.CompareAndSwap(nil, l)
-}
+func (db *DB) MeasureLatencies() { db.calls.MeasureLatencies() }
 
-// recordLatency adds a call to its histogram, if latencies are measured. The level may be Default.
-func (db *DB) recordLatency(call callKind, level Consistency, took time.Duration) {
-	l := db.latencies.Load()
-	if l == nil {
-		return
-	}
-	i := 0
-	for i < len(latencyBounds) && took > latencyBounds[i] {
-		i++
-	}
-	stripe := l.localStripe.Get().(*latencyHistogramShard)
-	bucket := &stripe[call][db.consistencyLabelIndex(call, level)][i]
-	bucket.calls.Add(1)
-	bucket.nanos.Add(uint64(took))
-	l.localStripe.Put(stripe)
-}
-
-// consistencyLabelIndex returns the index of a call's consistency level in levelLabels.
-func (db *DB) consistencyLabelIndex(call callKind, level Consistency) int {
-	if level == Default {
-		level = db.opts.Read
-		if call.isWrite() {
-			level = db.opts.Write
-		}
-	}
-	return min(int(level-One), len(levelLabels)-1)
-}
-
-// latencyHistograms returns the latency histograms for the default consistency levels and for every other level
-// that was used.
 func (db *DB) latencyHistograms() (all []Latency) {
-	l := db.latencies.Load()
-	if l == nil {
-		return nil
-	}
-	for call := range callKind(len(callLabels)) {
-		for level := range levelLabels {
-			if h := l.histogram(call, level); h.Count > 0 || level == db.consistencyLabelIndex(call, Default) {
-				all = append(all, h)
-			}
-		}
+	for _, h := range db.calls.Histograms() {
+		all = append(all, Latency(h))
 	}
 	return all
 }
 
-func (l *latencyRecorder) histogram(call callKind, level int) Latency {
-	h := Latency{
-		Call:   callLabels[call],
-		Level:  levelLabels[level],
-		Bounds: slices.Clone(latencyBounds[:]),
-		Within: make([]uint64, len(latencyBounds)),
-	}
-	for i := range len(latencyBounds) + 1 {
-		for s := range l.stripes {
-			bucket := &l.stripes[s][call][level][i]
-			h.Count += bucket.calls.Load()
-			h.Sum += float64(bucket.nanos.Load()) / 1e9
-		}
-		if i < len(h.Within) {
-			h.Within[i] = h.Count
-		}
-	}
-	return h
+// initCallRecorder connects db.calls to the node's components and to the public error types.
+func (db *DB) initCallRecorder() {
+	db.calls.Init(timing.Config{
+		Store:         db.store,
+		Coord:         db.coord,
+		Read:          coord.Level(db.opts.Read),
+		Write:         coord.Level(db.opts.Write),
+		CheckKey:      db.checkKey,
+		IsServing:     func() bool { return db.cluster.Ready() && !db.isStopping() },
+		ToPublicError: db.toPublicError,
+		IsUnmetCondition: func(err error) bool {
+			e, ok := err.(*ConflictError)
+			return ok && e.Refused
+		},
+		ReplicaErrors: func(err error) []coord.ReplicaError {
+			if e, ok := errors.AsType[*QuorumError](err); ok {
+				return e.toCoordFailure().Replicas
+			}
+			return nil
+		},
+	})
+	db.calls.Failures.CountKeys = db.countCoordinatedKeys
 }

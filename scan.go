@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/owner"
+	"example.com/kvstore/internal/inspect/timing"
 )
 
 type prefixOption string
@@ -68,18 +69,18 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 			return
 		}
 		scan := db.coord.NewScan(coord.Level(level), query)
-		timer := db.newScanTimer(query.Prefix)
-		if timer.readsAllKeys() {
-			timer.resume(scan)
+		timer := db.calls.NewScanTimer(query.Prefix)
+		if timer.ReadsAllKeys() {
+			timer.Resume(scan)
 		}
 		for {
-			watch := db.startStopwatch(callScan, level)
+			watch := db.calls.Start(timing.Scan, coord.Level(level))
 			items, more, err := fetchScanPage(ctx, db, scan, itemSlices.Get, db.convertScannedRecordInto)
-			timer.recordPage(ctx, &watch, err)
+			timer.RecordPage(ctx, &watch, err)
 			for i := range items {
 				if !yield(items[i], nil) {
-					if timer.readsAllKeys() {
-						timer.pause(scan, more)
+					if timer.ReadsAllKeys() {
+						timer.Pause(scan, more)
 					}
 					return
 				}
@@ -174,19 +175,19 @@ func (db *DB) Pages(ctx context.Context, startToken uint64, opts ...ScanOption) 
 		}
 		scan := db.coord.NewScan(coord.Level(cmp.Or(call.Level, db.opts.Read)), query)
 		scan.Resume(startToken)
-		timer := db.newScanTimer(query.Prefix)
-		if timer.readsAllKeys() {
-			timer.resume(scan)
+		timer := db.calls.NewScanTimer(query.Prefix)
+		if timer.ReadsAllKeys() {
+			timer.Resume(scan)
 		}
 		for {
 			before, _ := scan.Position()
-			watch := db.startStopwatch(callScan, call.Level)
+			watch := db.calls.Start(timing.Scan, coord.Level(call.Level))
 			items, more, err := fetchScanPage(ctx, db, scan, newItems, db.convertScannedRecordInto)
-			timer.recordPage(ctx, &watch, err)
+			timer.RecordPage(ctx, &watch, err)
 			after, next := scan.Position()
 			if !yield(Page{Items: items, Next: next, Full: after != before, Last: !more}, err) {
-				if timer.readsAllKeys() {
-					timer.pause(scan, more)
+				if timer.ReadsAllKeys() {
+					timer.Pause(scan, more)
 				}
 				return
 			}

@@ -647,9 +647,9 @@ func (db *DB) newLoadGauges() inspect.MetricSources {
 			return db.countCoordinatedKeys() + c.ServedForwards.Load() + o.Writes.Load()
 		},
 		FreeBytes: func() (int64, error) { return db.opts.FS.Free(db.store.Dir()) },
-		HotKeys:   db.hotKeys,
-		SlowLog:   &db.slowLog,
-		Failures:  &db.failures,
+		HotKeys:   db.calls.HotKeys,
+		SlowLog:   &db.calls.SlowLog,
+		Failures:  &db.calls.Failures,
 		NoCPU:     db.opts.Seed != 0,
 	}
 }

@@ -123,6 +123,7 @@ var graph = map[string]edges{
 	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology")},
 	"internal/inspect":         {imports: part("internal/coord/siblings", "lsm", "internal/cluster", "internal/repair/hints", "internal/repair", "internal/store"), tests: []string{"admin"}},
 	"internal/inspect/limits":  {imports: part("internal/base/cgroup", "lsm", "lsm/vfs")},
+	"internal/inspect/timing":  {imports: part("internal/bridge", "internal/coord", "internal/store")},
 	"internal/base/settings":   {imports: []string{"internal/base/filename", "lsm", "lsm/vfs"}},
 	"internal/cluster/fleet":   {imports: []string{"topology"}, tests: []string{"ring"}},
 	"internal/store/series":    {imports: part("lsm/vfs")},
@@ -136,7 +137,7 @@ var graph = map[string]edges{
 
 	// The root wires the above.
 	".": {imports: part("internal/base/cursor", "internal/base/filename", "internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
-		"internal/erase", "internal/redishash", "internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
+		"internal/erase", "internal/inspect/timing", "internal/redishash", "internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},

@@ -9,7 +9,7 @@ import (
 
 // nodePackages are the root and the parts of a node.
 var nodePackages = []string{".", "internal/base/errs", "internal/base/run", "internal/store", "internal/cluster", "internal/erase",
-	"internal/coord/owner", "internal/repair/hints", "internal/repair", "internal/coord", "internal/paxos", "internal/coord/keylock", "internal/coord/session", "internal/coord/siblings", "internal/store/clock", "internal/store/throttle", "internal/inspect", "internal/repair/move", "internal/backup/restore", "internal/backup/archive", "internal/backup/archiver", "internal/serve", "internal/watch", "internal/wire"}
+	"internal/coord/owner", "internal/repair/hints", "internal/repair", "internal/coord", "internal/paxos", "internal/coord/keylock", "internal/coord/session", "internal/coord/siblings", "internal/store/clock", "internal/store/throttle", "internal/inspect", "internal/inspect/timing", "internal/repair/move", "internal/backup/restore", "internal/backup/archive", "internal/backup/archiver", "internal/serve", "internal/watch", "internal/wire"}
 
 // engineReads are the methods of lsm.Tree that store may offer to others.
 var engineReads = []string{"Scan", "ScanNoCopy", "ScanAbove", "Export", "Salvage", "SalvageAbove", "Latest", "Overwritten", "Refuses", "Full", "Spare", "Expired", "EstimatedKeys", "EstimatedBytes", "StoredBytes", "Sample", "Metrics"}

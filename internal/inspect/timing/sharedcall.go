@@ -1,4 +1,4 @@
-package kvstore
+package timing
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/report"
 )
 
@@ -18,7 +19,7 @@ type redisBatchContext struct {
 	context.Context
 	// watch times the whole batch of Redis commands. It also holds the labels for the metrics: the kind and
 	// consistency level of the batch's last write, or of the last read if nothing was written.
-	watch stopwatch
+	watch Stopwatch
 	// keys holds the keys of the last GetMany or Apply made with this context.
 	keys []string
 	// reads and writes keep Redis commands from being counted twice in the node's metrics. They hold how many
@@ -31,15 +32,16 @@ type redisBatchContext struct {
 
 type redisBatchKey struct{}
 
-func (b dbInternals) ShareCall(ctx context.Context) bridge.SharedCall {
-	if !b.db.hasRunRedisBatch.Load() {
-		b.db.hasRunRedisBatch.Store(true)
+// ShareCall returns the context for a batch of Redis commands, and starts timing the batch.
+func (rec *Recorder) ShareCall(ctx context.Context) bridge.SharedCall {
+	if !rec.hasRunRedisBatch.Load() {
+		rec.hasRunRedisBatch.Store(true)
 	}
-	return &redisBatchContext{Context: ctx, watch: b.db.startStopwatch(callGet, Default)}
+	return &redisBatchContext{Context: ctx, watch: rec.Start(Get, coord.Default)}
 }
 
-func (db *DB) redisBatchOf(ctx context.Context) (c *redisBatchContext) {
-	if db.hasRunRedisBatch.Load() {
+func (rec *Recorder) redisBatchOf(ctx context.Context) (c *redisBatchContext) {
+	if rec.hasRunRedisBatch.Load() {
 		c, _ = ctx.Value(redisBatchKey{}).(*redisBatchContext)
 	}
 	return c
@@ -54,7 +56,7 @@ func (c *redisBatchContext) Value(key any) any {
 
 // recordStoreCall records one store call that was made for a batch of Redis commands. results holds an error or nil for
 // each key of that call.
-func (c *redisBatchContext) recordStoreCall(s *stopwatch, results []error) {
+func (c *redisBatchContext) recordStoreCall(s *Stopwatch, results []error) {
 	if len(results) == 1 && errors.Is(results[0], bridge.ErrNoBallot) {
 		// Ignore an update that was refused because it cannot use Paxos. The node's metrics have not counted it,
 		// and the Redis server will run the command again without Paxos.
@@ -64,14 +66,14 @@ func (c *redisBatchContext) recordStoreCall(s *stopwatch, results []error) {
 		c.watch.call = s.call
 		c.watch.level = s.level
 	}
-	c.watch.inFunction += s.inFunction
+	c.watch.InFunction += s.InFunction
 	counted := &c.reads
 	if s.call.isWrite() {
 		counted = &c.writes
 	}
 	counted.calls += len(results)
 	for _, err := range results {
-		if failureKind(err) != nil {
+		if c.watch.rec.failureKind(err) != nil {
 			counted.failures++
 		}
 	}
@@ -80,30 +82,30 @@ func (c *redisBatchContext) recordStoreCall(s *stopwatch, results []error) {
 func (c *redisBatchContext) RecordCommand(key string, isWrite bool, queued time.Duration, err error) {
 	if !c.ended {
 		c.ended = true
-		c.took = c.watch.elapsed()
+		c.took = c.watch.Elapsed()
 	}
 	s := c.watch
 	s.began = s.began.Add(-queued)
 	s.queued = queued
-	if s.db.checkKey(key) != nil {
+	if s.rec.config.CheckKey(key) != nil {
 		return
 	}
 	switch {
-	case s.call == callApply:
-		s.call = callPut
+	case s.call == Apply:
+		s.call = Put
 	case !isWrite:
-		s.call = callGet
-	case s.call == callGet && isWrite:
+		s.call = Get
+	case s.call == Get && isWrite:
 		// This write command only read its key and found nothing to change. Count it as an update anyway.
-		s.call = callUpdate
-		s.level = Default
+		s.call = Update
+		s.level = coord.Default
 	}
 	c.countCommandInMetrics(s.call, err)
-	s.db.hotKeys.RecordAccess(key, isWrite)
+	s.rec.HotKeys.RecordAccess(key, isWrite)
 	took := c.took + queued
-	s.db.recordLatency(s.call, s.level, took)
-	if isSlowOrFailed(took, err) {
-		s.db.countFailedCall(c, took, err)
+	s.rec.recordLatency(s.call, s.level, took)
+	if c.watch.rec.isSlowOrFailed(took, err) {
+		s.rec.countFailedCall(c, took, err)
 		c.selectKeysForSlowCallLog()
 		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(key)}, append([]string{key}, c.keys...), err)
 	}
@@ -113,33 +115,33 @@ func (c *redisBatchContext) RecordCommand(key string, isWrite bool, queued time.
 // log looks these keys up to explain each slow command, and looking up all keys would be expensive.
 func (c *redisBatchContext) selectKeysForSlowCallLog() {
 	const maxKept = 4
-	db := c.watch.db
+	rec := c.watch.rec
 	var kept []string
 	for _, key := range c.keys {
-		if len(kept) < maxKept && db.coord.Owner().Waits.DelaysSince(key, c.watch.began) != nil {
+		if len(kept) < maxKept && rec.config.Coord.Owner().Waits.DelaysSince(key, c.watch.began) != nil {
 			kept = append(kept, key)
 		}
 	}
 	c.keys = kept
 }
 
-func (c *redisBatchContext) countCommandInMetrics(call callKind, err error) {
-	counts := &c.watch.db.coord.Counts
+func (c *redisBatchContext) countCommandInMetrics(call Kind, err error) {
+	counts := &c.watch.rec.config.Coord.Counts
 	counted := &c.writes
 	calls := &counts.Updates
 	failures := &counts.FailedWrites
 	switch call {
-	case callGet:
+	case Get:
 		counted = &c.reads
 		calls = &counts.Gets
 		failures = &counts.FailedGets
-	case callPut:
+	case Put:
 		calls = &counts.Puts
-	case callDelete:
+	case Delete:
 		calls = &counts.Deletes
 	}
 	incrementUnlessAlreadyCounted(calls, &counted.calls)
-	if failureKind(err) != nil {
+	if c.watch.rec.failureKind(err) != nil {
 		incrementUnlessAlreadyCounted(failures, &counted.failures)
 	}
 }
