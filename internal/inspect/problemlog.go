@@ -174,6 +174,10 @@ func confirmPolledProblems(polled, local, previous []condition.Condition) (found
 		if c.Begin == "" || slices.ContainsFunc(local, c.IsSameAs) {
 			continue
 		}
+		// A problem that is already in the log stays, because dropping it would log its end.
+		if repeatsOwnProblem(c, local) && !slices.ContainsFunc(previous, c.IsSameAs) {
+			continue
+		}
 		found = append(found, c)
 		if c.Source == condition.Relayed || slices.ContainsFunc(previous, c.IsSameAs) {
 			confirmed = append(confirmed, c)

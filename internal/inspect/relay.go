@@ -62,11 +62,22 @@ func decodeRelayedProblems(memberID string, encoded []byte) (all []condition.Con
 		c := condition.Condition{Name: p.Name, Member: memberID, Summary: p.Summary, Resource: p.Resource, Level: p.Level,
 			Advice: fmt.Errorf("%s reports: %s", memberID, advice), Urgency: max(p.Urgency, condition.Advised), Source: condition.Relayed}
 		if p.Message != "" {
-			message := condition.NameNode(p.Message, memberID)
-			c.Begin = memberID + " reports: " + message
-			c.End = memberID + " no longer reports: " + message
+			c.Begin = relayedMessage(memberID, p.Message)
+			c.End = memberID + " no longer reports: " + condition.NameNode(p.Message, memberID)
 		}
 		all = append(all, c)
 	}
 	return all
+}
+
+func relayedMessage(memberID, message string) string {
+	return memberID + " reports: " + condition.NameNode(message, memberID)
+}
+
+// repeatsOwnProblem reports whether another member has relayed a problem that this node has too. The log would
+// otherwise contain a shared mistake once for each member.
+func repeatsOwnProblem(c condition.Condition, local []condition.Condition) bool {
+	return slices.ContainsFunc(local, func(own condition.Condition) bool {
+		return c.Begin == relayedMessage(c.Member, own.Begin)
+	})
 }
