@@ -32,9 +32,9 @@ type declaration struct {
 	users  []*declaration
 }
 
-// mark gives the traits to d and to all that use it. Helpers such as sim.Run may use internals to run a public scenario.
+// mark gives the traits to d and to all that use it.
 func (d *declaration) mark(t traits) {
-	if isHelper(d.file) {
+	if d.isFixture() {
 		t &^= usesInternals
 	}
 	if d.traits&t == t {
@@ -44,6 +44,12 @@ func (d *declaration) mark(t traits) {
 	for _, user := range d.users {
 		user.mark(t)
 	}
+}
+
+// isFixture reports whether d may use internals to set up a public scenario. That holds for helpers such as sim.Run,
+// and for those of the Redis server's tests, which then speak its protocol.
+func (d *declaration) isFixture() bool {
+	return isHelper(d.file) || path.Dir(d.file) == "contrib/resp" && !testName.MatchString(d.testFunction())
 }
 
 // testFunction returns the declaration's name if it is a function in a test file.
