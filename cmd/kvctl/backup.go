@@ -101,7 +101,7 @@ func checkpointCommand(out *output) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use: "checkpoint DIR", Aliases: []string{"backup"}, Args: argCountBetween(1, 1),
-		Short: "Take a snapshot backup of one or all running nodes (alias: backup)",
+		Short: "Take a snapshot backup of one or all running nodes ('backup' makes a full copy)",
 		Long: `Back up a running node's data to a new directory on its machine.
 
 A checkpoint shares its tables with the node by hard links. Called as 'backup'

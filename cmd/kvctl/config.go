@@ -58,7 +58,7 @@ func (c *config) flags() *pflag.FlagSet {
 	f.Var(listFlag(&o.Seeds), "seeds", "nodes to join through: host:port, dns://name:port or srv://name")
 	f.StringArrayVar(&c.files, "config", nil,
 		"a YAML or JSON `file` whose keys are the names of these flags; later files override earlier ones")
-	f.IntVar(&o.Expect, "expect", 0, "form a cluster when this many seeds see each other (default all, if this node is one)")
+	f.IntVar(&o.Expect, "expect", 0, "form a cluster when this many seeds see each other (default the number of seeds, if this node is a seed)")
 	f.BoolVar(&o.Bootstrap, "bootstrap", false, "form a cluster if no seed is in one; for one node only")
 	f.BoolVar(&o.Rejoin, "rejoin", false, "join again if the node has left or was removed, and set its old data aside")
 	f.StringVar(&o.NodeID, "node-id", "", "the node's `name` (default random, kept in the directory)")
