@@ -16,7 +16,7 @@ const (
 	// maxCountedRecords is the number of records, in tables and memtables, up to which keys are counted.
 	maxCountedRecords = 1000
 	// maxSummarizedBytes limits how much Open reads to summarize the tables.
-	maxSummarizedBytes = 1 << 20
+	maxSummarizedBytes = 64 << 10
 )
 
 // A keyID identifies a key without holding on to its bytes.
