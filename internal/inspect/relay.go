@@ -74,10 +74,10 @@ func relayedMessage(memberID, message string) string {
 	return memberID + " reports: " + condition.NameNode(message, memberID)
 }
 
-// repeatsOwnProblem reports whether another member has relayed a problem that this node has too. The log would
-// otherwise contain a shared mistake once for each member.
+// repeatsOwnProblem reports whether another member has relayed a problem for which this node raises an alert itself. The
+// log would otherwise contain a shared mistake once for each member.
 func repeatsOwnProblem(c condition.Condition, local []condition.Condition) bool {
 	return slices.ContainsFunc(local, func(own condition.Condition) bool {
-		return c.Begin == relayedMessage(c.Member, own.Begin)
+		return own.Urgency == condition.Alerting && c.Begin == relayedMessage(c.Member, own.Begin)
 	})
 }
