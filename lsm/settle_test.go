@@ -92,7 +92,8 @@ func TestLightWritesCostLikeHeavyWrites(t *testing.T) {
 			require.Less(t, light, 1.5*heavy)
 			require.Less(t, d.relativeSize(), 1.7)
 
-			time.Sleep(time.Hour)
+			// Rare writes need up to 20 minutes to end a pause, and a stop is stopFactor times as long.
+			time.Sleep((stopFactor + 1) * 20 * time.Minute)
 			require.Less(t, d.relativeSize(), 1.15, "the tree settles once writes have stopped")
 		})
 	}
