@@ -110,7 +110,8 @@ func drawScans(d *drawer) pattern {
 	}
 }
 
-// drawRefills reads cached values in bursts, and stores those that have expired.
+// drawRefills reads cached values in bursts, and stores those that have expired. A value expires well before the next
+// burst. Otherwise a release with slower writes would look better, since its values would expire later.
 func drawRefills(d *drawer) pattern {
 	keys := choose(d, "keys", 1, 1, 4)
 	ttl := d.duration("ttl", 50*ms, 500*ms)
@@ -119,7 +120,7 @@ func drawRefills(d *drawer) pattern {
 		name: "refills",
 		load: load{
 			callers: burst,
-			every:   d.duration("every", ttl, 3*ttl),
+			every:   d.duration("every", ttl+100*ms, 3*ttl+100*ms),
 			within:  d.duration("within", 5*ms, 50*ms),
 			rounds:  1200 / burst,
 		},

@@ -150,7 +150,9 @@ var patterns = []pattern{
 	},
 	{
 		// Functions that write nothing overlap, so no backlog builds. Each request reads, and may store a promise.
-		name: "failing-origin", setUp: failingOrigin, load: perSecond(2, 15),
+		// Each function still blocks the key for its first lease, so the tenfold load stays below ten calls a second.
+		name: "failing-origin", setUp: failingOrigin,
+		load:   load{callers: 1, every: 1500 * ms, rounds: 15},
 		budget: budget{median: 2 * originTimeout, p99: 6 * originTimeout, messages: 15, bytes: 500},
 	},
 }
