@@ -149,10 +149,10 @@ var patterns = []pattern{
 		budget: budget{median: 2 * reservationTTL, p99: 2*reservationTTL + tailTime, messages: 75, bytes: 1000},
 	},
 	{
-		// Functions that write nothing overlap, so no backlog builds. Each request reads, and may store a promise.
+		// Functions that write nothing overlap, so no backlog builds. A request reads before and after its function.
 		// Each function still blocks the key for its first lease, so the tenfold load stays below ten calls a second.
 		name: "failing-origin", setUp: failingOrigin,
 		load:   load{callers: 1, every: 1500 * ms, rounds: 15},
-		budget: budget{median: 2 * originTimeout, p99: 6 * originTimeout, messages: 15, bytes: 500},
+		budget: budget{median: 2 * originTimeout, p99: 6 * originTimeout, messages: 21, bytes: 500},
 	},
 }
