@@ -123,7 +123,7 @@ func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutatio
 	return t.runBundledIfPossible(&q, func(r *route) error {
 		err := t.sendAndReceive(r, &q, p)
 		if m.Field.Kind == crdt.ScalarKind && isUndecodedMutation(err) {
-			return fmt.Errorf("%w: the version of node %s lacks Map.Put and Map.Delete; upgrade it", errs.NotReady, r.Node)
+			return fmt.Errorf("%w: the version of node %s cannot put or delete a field of a map; upgrade it", errs.NotReady, r.Node)
 		}
 		if isUnknownMutationFormat(err) {
 			return mutationUnsupportedError(r.Node)

@@ -27,7 +27,7 @@ func testMaps(t *testing.T, before, after build) {
 	refused := dial(nodes[0], false).Map("refused")
 	for _, err := range []error{refused.Put(ctx, "f", nil), refused.Delete(ctx, "f")} {
 		require.ErrorIs(t, err, kvstore.ErrNotReady)
-		require.ErrorContains(t, err, "lacks Map.Put and Map.Delete")
+		require.ErrorContains(t, err, "cannot put or delete a field of a map")
 		require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
 	}
 
