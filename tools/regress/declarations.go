@@ -47,9 +47,12 @@ func (d *declaration) mark(t traits) {
 }
 
 // isFixture reports whether d may use internals to set up a public scenario. That holds for helpers such as sim.Run,
-// and for those of the Redis server's tests, which then speak its protocol.
+// and for those of the tests that run kvctl or speak the Redis protocol.
 func (d *declaration) isFixture() bool {
-	return isHelper(d.file) || path.Dir(d.file) == "contrib/resp" && !testName.MatchString(d.testFunction())
+	if dir := path.Dir(d.file); dir == "cmd/kvctl" || dir == "contrib/resp" {
+		return !testName.MatchString(d.testFunction())
+	}
+	return isHelper(d.file)
 }
 
 // testFunction returns the declaration's name if it is a function in a test file.
@@ -166,6 +169,9 @@ func (p *pruner) traitsOfUse(user *types.Package, object types.Object) traits {
 	}
 	if object.Pkg() != user || isTestCode(p.fileAt(object.Pos())) {
 		return 0
+	}
+	if _, isConstant := object.(*types.Const); isConstant && user.Name() == "main" {
+		return 0 // Tests that run a program name its exit codes.
 	}
 	if !object.Exported() || user.Name() == "main" || isInternalImport(user.Path()) {
 		return usesInternals

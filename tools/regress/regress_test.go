@@ -125,20 +125,14 @@ func TestNeverPassed(t *testing.T) { t.Fail() }
 
 // The new version changes a public result, and edits its test to match.
 func TestOldTestsFindAnEditedExpectation(t *testing.T) {
-	work, err := filepath.EvalSymlinks(t.TempDir())
-	must(t, err)
-	src := sources{work: work, before: filepath.Join(work, "before"), after: filepath.Join(work, "after")}
-	for name, text := range map[string]string{
+	src := writeSources(t, map[string]string{
 		"before/go.mod":        "module store\n\ngo 1.26\n",
 		"before/store.go":      "package store\n\nvar Kept, Changed, hidden, renamed = 1, 1, 1, 1\n",
 		"before/store_test.go": oldTests,
 		"after/go.mod":         "module store\n\ngo 1.26\n",
 		"after/store.go":       "package store\n\nvar Kept, Changed, hidden = 1, 2, 2\n",
 		"after/store_test.go":  strings.Replace(oldTests, "Changed == 1", "Changed == 2", 1),
-	} {
-		must(t, os.MkdirAll(filepath.Join(work, filepath.Dir(name)), 0o755))
-		must(t, os.WriteFile(filepath.Join(work, name), []byte(text), 0o644))
-	}
+	})
 
 	tree, err := mixVersions(src)
 	must(t, err)
@@ -156,4 +150,43 @@ func TestOldTestsFindAnEditedExpectation(t *testing.T) {
 	if s.chosen != 1 || s.internal != 1 || s.broken != 1 || s.unedited != 2 {
 		t.Errorf("want only the edited test to be chosen, got %+v", s)
 	}
+}
+
+// The scripts are kvctl's main tests, and their commands borrow functions of the program.
+func TestEditedScriptOfKvctlIsChosen(t *testing.T) {
+	const test = `package main
+
+import "testing"
+
+func runScripts(dir string, code int) { loadCertificates() }
+
+func TestScripts(t *testing.T) { runScripts("testdata", exitUsage) }
+func TestUnit(t *testing.T)    { loadCertificates() }
+`
+	src := writeSources(t, map[string]string{
+		"before/cmd/kvctl/main_test.go":       test,
+		"before/cmd/kvctl/testdata/del.txtar": "old",
+		"after/cmd/kvctl/main_test.go":        test,
+		"after/cmd/kvctl/testdata/del.txtar":  "new",
+		"after/cmd/kvctl/go.mod":              "module kvctl\n\ngo 1.26\n",
+		"after/cmd/kvctl/main.go":             "package main\n\nconst exitUsage = 2\n\nfunc loadCertificates() {}\n",
+	})
+	tree, err := mixVersions(src)
+	must(t, err)
+	s, err := prune(t.Context(), src, tree, "cmd/kvctl", true)
+	must(t, err)
+	if s.chosen != 1 || s.internal != 1 {
+		t.Errorf("want only TestScripts to be chosen, got %+v", s)
+	}
+}
+
+func writeSources(t *testing.T, files map[string]string) sources {
+	work, err := filepath.EvalSymlinks(t.TempDir())
+	must(t, err)
+	src := sources{work: work, before: filepath.Join(work, "before"), after: filepath.Join(work, "after")}
+	for name, text := range files {
+		must(t, os.MkdirAll(filepath.Join(work, filepath.Dir(name)), 0o755))
+		must(t, os.WriteFile(filepath.Join(work, name), []byte(text), 0o644))
+	}
+	return src
 }
