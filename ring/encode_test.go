@@ -2,6 +2,7 @@ package ring
 
 import (
 	"bytes"
+	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +14,25 @@ func testRing(t testing.TB) *Ring {
 	r, _, err = Rebalance(r, r.Nodes()[1:])
 	require.NoError(t, err)
 	return r
+}
+
+func TestRingWithNegativeZeroWeightCanBeDecoded(t *testing.T) {
+	old, err := New(16, 3, named(3, 1))
+	require.NoError(t, err)
+	nodes := append(named(3, 1), Node{ID: "proxy", Weight: math.Copysign(0, -1)})
+	created, err := New(16, 3, nodes)
+	require.NoError(t, err)
+	rebalanced, _, err := Rebalance(old, nodes)
+	require.NoError(t, err)
+	carried, err := old.Carry(2, nodes, old.Changed)
+	require.NoError(t, err)
+
+	for _, r := range []*Ring{created, rebalanced, carried} {
+		b, err := r.AppendBinary(nil)
+		require.NoError(t, err)
+		_, err = Decode(b)
+		require.NoError(t, err)
+	}
 }
 
 func TestEncoding(t *testing.T) {

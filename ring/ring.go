@@ -274,6 +274,11 @@ type Node struct {
 // sortNodes validates nodes and returns a copy sorted by ID.
 func sortNodes(nodes []Node) ([]Node, error) {
 	s := slices.Clone(nodes)
+	for i := range s {
+		if s[i].Weight == 0 {
+			s[i].Weight = 0 // Decode rejects a negative zero.
+		}
+	}
 	slices.SortFunc(s, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
 	return s, checkNodes(s)
 }
