@@ -53,21 +53,41 @@ func newZstdEncoder() *zstd.Encoder {
 	return e
 }
 
+// S2 is skipped while blocks do not compress. Records are in hash order, so compressible values are scattered among
+// the others, and only a long run of failures shows that they are rare. With these limits, skipping adds about 1%
+// to a table at the worst mix of values.
+const (
+	// skipAfterFailures is the number of consecutive blocks that must fail to compress before any is skipped.
+	skipAfterFailures = 256
+	// retryAfterBytes is the distance between attempts from then on. It counts bytes, so that a large block, which
+	// could save the most, is always tried.
+	retryAfterBytes = 64 << 10
+)
+
 // A compressor compresses the blocks of one table. The zero value is ready.
 type compressor struct {
 	memory []byte
+	// failures counts the attempts since a block last compressed.
+	failures int
+	// skippedBytes is the size of the blocks that were skipped since the last attempt.
+	skippedBytes int
 	// zstd is not shared between tables. An encoder contains a channel, and testing/synctest forbids using a
 	// channel outside the test that created it.
 	zstd *zstd.Encoder
 }
 
-// compress returns the compressed block, or content itself if compression saves less than 1/16. The result is valid
-// until the next call.
+// compress returns the compressed block, or content itself if compression saves less than 1/16 or is skipped. The
+// result is valid until the next call.
 func (p *compressor) compress(c Compression, content []byte) (stored []byte, kind byte) {
 	stored = content
 	kind = storedRaw
 	switch c {
 	case S2:
+		if p.failures >= skipAfterFailures && p.skippedBytes+len(content) < retryAfterBytes {
+			p.skippedBytes += len(content)
+			return content, storedRaw
+		}
+		p.skippedBytes = 0
 		if n := s2.MaxEncodedLen(len(content)); n > len(p.memory) {
 			p.memory = make([]byte, n)
 		}
@@ -82,8 +102,10 @@ func (p *compressor) compress(c Compression, content []byte) (stored []byte, kin
 		p.memory = stored[:cap(stored)]
 	}
 	if len(stored) > len(content)-len(content)/16 {
+		p.failures++
 		return content, storedRaw
 	}
+	p.failures = 0
 	return stored, kind
 }
 

@@ -109,3 +109,65 @@ func FuzzDecompress(f *testing.F) {
 		}
 	})
 }
+
+func randomBytes(n int) []byte {
+	b := make([]byte, n)
+	rand.NewChaCha8([32]byte{}).Read(b)
+	return b
+}
+
+func TestS2IsSkippedAndRetried(t *testing.T) {
+	noise := randomBytes(defaultBlockBytes)
+	var p compressor
+	// countSkipped returns how many compressible blocks are stored raw after a run of incompressible ones.
+	countSkipped := func(c Compression, incompressible, size int) int {
+		for range incompressible {
+			p.compress(c, noise)
+		}
+		for skipped := range 100 {
+			if _, kind := p.compress(c, make([]byte, size)); kind != storedRaw {
+				return skipped
+			}
+		}
+		return -1
+	}
+	require.Equal(t, 15, countSkipped(S2, skipAfterFailures, defaultBlockBytes))
+	require.Equal(t, 15, countSkipped(S2, 10*skipAfterFailures, defaultBlockBytes))
+	require.Zero(t, countSkipped(S2, skipAfterFailures-1, defaultBlockBytes))
+	require.Zero(t, countSkipped(S2, skipAfterFailures, retryAfterBytes))
+	require.Zero(t, countSkipped(Zstd, skipAfterFailures, defaultBlockBytes))
+}
+
+// The compressible values are zeros, so each skipped one wastes as much as possible.
+func TestSkippingS2CostsLittleSpace(t *testing.T) {
+	noise := randomBytes(1 << 20)
+	zeros := make([]byte, 128<<10)
+	for _, size := range []struct{ noise, zeros int }{
+		{100, 100}, {1000, 1000}, {4000, 4000}, {16 << 10, 16 << 10}, {4000, 500}, {1000, 16 << 10}, {4000, 128 << 10},
+	} {
+		for percent, limit := range map[float64]float64{0.1: 1.015, 0.5: 1.015, 1: 1.015, 5: 1.001, 20: 1.001, 50: 1.001} {
+			rng := rand.New(rand.NewPCG(1, 2))
+			var skipping, always compressor
+			var got, want int
+			var block []byte
+			for range 4000 {
+				block = block[:0]
+				for len(block) < 4000 {
+					if 100*rng.Float64() < percent {
+						block = append(block, zeros[:size.zeros]...)
+					} else {
+						block = append(block, noise[rng.IntN(len(noise)-size.noise):][:size.noise]...)
+					}
+				}
+				stored, _ := skipping.compress(S2, block)
+				got += len(stored)
+				always.failures = 0
+				stored, _ = always.compress(S2, block)
+				want += len(stored)
+			}
+			ratio := float64(got) / float64(want)
+			t.Logf("%+v, %v%% compressible: %.4f", size, percent, ratio)
+			require.Less(t, ratio, limit)
+		}
+	}
+}
