@@ -155,7 +155,7 @@ func (j job) load(p engineSpec) error {
 		return err
 	}
 	w := j.Workload
-	_, err = drive(e, workload{Fill: true, ValueBytes: w.ValueBytes, Callers: w.Callers, Ops: w.Keys}, driveOptions{})
+	_, err = drive(e, workload{Fill: true, ValueBytes: w.ValueBytes, JSON: w.JSON, Callers: w.Callers, Ops: w.Keys}, driveOptions{})
 	if err == nil {
 		_, err = j.drain(e, func() uint64 { n, _ := diskBytes(j.Dir, nil); return n })
 	}
@@ -294,7 +294,7 @@ func (j job) verify(p engineSpec, n driveResult) (err error) {
 	}
 	defer func() { err = errors.Join(err, e.close()) }()
 	w := j.Workload
-	v := verifier{e: e, valueBytes: w.ValueBytes}
+	v := verifier{e: e, w: w}
 	for i := range max(w.Keys, n.filled) {
 		// Either w.Keys or n.filled is 0, depending on whether the workload is a fill.
 		if err := v.check(i); err != nil {

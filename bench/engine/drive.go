@@ -159,7 +159,7 @@ func (c *caller) step() (bool, error) {
 
 func (c *caller) write(number, seed uint64) error {
 	encodeKey(c.key, number)
-	generateValue(c.value, number, seed)
+	c.w.generateValue(c.value, number, seed)
 	c.putCount++
 	return c.e.put(c.key, c.value)
 }
@@ -173,7 +173,7 @@ func (c *caller) read(number uint64) (err error) {
 		return err
 	case found != (number < absentKeys):
 		return fmt.Errorf("key %d (%s): found is %v", number, c.key, found)
-	case c.verify && found && !validValue(c.got, number, c.w.ValueBytes, c.scratch):
+	case c.verify && found && !c.w.validValue(c.got, number, c.scratch):
 		return fmt.Errorf("key %d (%s) has a wrong value of %d bytes", number, c.key, len(c.got))
 	}
 	return nil
@@ -202,14 +202,14 @@ func (c *caller) scan(from uint64, n int) error {
 // A verifier checks that keys exist and have valid values.
 type verifier struct {
 	e                 engine
-	valueBytes        int
+	w                 workload
 	key, got, scratch []byte
 }
 
 func (v *verifier) check(number uint64) (err error) {
 	if v.key == nil {
 		v.key = make([]byte, keyBytes)
-		v.scratch = make([]byte, v.valueBytes)
+		v.scratch = make([]byte, v.w.ValueBytes)
 	}
 	encodeKey(v.key, number)
 	var found bool
@@ -217,7 +217,7 @@ func (v *verifier) check(number uint64) (err error) {
 	if err != nil {
 		return err
 	}
-	if !found || !validValue(v.got, number, v.valueBytes, v.scratch) {
+	if !found || !v.w.validValue(v.got, number, v.scratch) {
 		return fmt.Errorf("after opening again key %d (%s): found is %v, %d bytes", number, v.key, found, len(v.got))
 	}
 	return nil

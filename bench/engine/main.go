@@ -13,9 +13,9 @@
 // Every measurement runs in a separate process that opens one store. A round runs each workload on all engines back
 // to back, in rotating order, so that noise affects all engines alike. The tables show medians.
 //
-// Keys are 16 bytes long, and values compress by half. A workload that reads starts from a data set that was loaded
-// before the first round and has no background work pending. A workload that also writes gets a copy of the data
-// set.
+// Keys are 16 bytes long. Values are random bytes that repeat once, or JSON documents if the workload's name ends in
+// "-json". A workload that reads starts from a data set that was loaded before the first round and has no background
+// work pending. A workload that also writes gets a copy of the data set.
 //
 // With -large, kvstore and Pebble get 64 MiB of memory in total, and 1 GiB for comparison. kvstore keeps the
 // upper-level runs that loading leaves behind. Pebble gets a single sorted run, its best layout for gets. With

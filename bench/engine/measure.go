@@ -130,7 +130,7 @@ func (m *measurement) addResult(round int, r result) error {
 func (m *measurement) loadDataSets(steps []workload, engines []engineSpec) error {
 	var made []string
 	for _, s := range steps {
-		w := workload{Name: "load", Keys: s.Keys, ValueBytes: s.ValueBytes, Callers: 16, Large: s.Large}
+		w := workload{Name: "load", Keys: s.Keys, ValueBytes: s.ValueBytes, JSON: s.JSON, Callers: 16, Large: s.Large}
 		for _, p := range engines {
 			home := m.dataSetDir(p, w)
 			if s.Fill || slices.Contains(made, home) || m.dropped[p.name] != nil {

@@ -38,7 +38,7 @@ func (j job) measureReopen(p engineSpec) (r result, err error) {
 		return r, err
 	}
 	r.OpenSeconds = time.Since(began).Seconds()
-	v := verifier{e: e, valueBytes: w.ValueBytes}
+	v := verifier{e: e, w: w}
 	err = v.check(w.Keys / 2)
 	took := time.Since(began)
 	after := readCounters()

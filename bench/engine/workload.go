@@ -15,6 +15,8 @@ type workload struct {
 	ValueBytes int
 	Callers    int
 	Synced     bool
+	// JSON selects the values of generateJSON instead of those of generateValue.
+	JSON bool
 
 	// Fill makes the workload start with an empty store and insert new keys in random order.
 	Fill bool
@@ -61,6 +63,12 @@ var ycsb = []workload{
 	{Name: "ycsb/E", Scans: 95, Inserts: 5, Draw: "zipf"},
 	{Name: "ycsb/F", Reads: 50, Modifies: 50, Draw: "zipf"},
 }
+
+// repeatedWithJSON names the workloads that depend most on compression. Each has a variant with JSON values, whose
+// name ends in jsonSuffix.
+var repeatedWithJSON = []string{"fill/1KiB-16", "beyond-cache/warm", "overwrite/1KiB-16"}
+
+const jsonSuffix = "-json"
 
 // maxScan is the maximum length of a scan. Lengths are uniformly distributed from 1 to maxScan.
 const maxScan = 100
@@ -128,8 +136,34 @@ func workloads(p profile) []workload {
 		}
 		all = append(all, w)
 	}
-	return append(all, workload{Name: "overwrite/1KiB-16", Updates: 100, Draw: "uniform", ValueBytes: 1 << 10, Keys: big,
+	all = append(all, workload{Name: "overwrite/1KiB-16", Updates: 100, Draw: "uniform", ValueBytes: 1 << 10, Keys: big,
 		Callers: 16, Time: p.overwrite, Samples: true, Drain: true})
+	for _, w := range all {
+		if slices.Contains(repeatedWithJSON, w.Name) {
+			w.Name += jsonSuffix
+			w.JSON = true
+			w.Samples = false
+			all = append(all, w)
+		}
+	}
+	return all
+}
+
+// generateValue fills value with the kind of data that the workload stores.
+func (w *workload) generateValue(value []byte, number, seed uint64) {
+	if w.JSON {
+		generateJSON(value, number, seed)
+	} else {
+		generateValue(value, number, seed)
+	}
+}
+
+// validValue reports whether the workload could have stored value for the key number.
+func (w *workload) validValue(value []byte, number uint64, scratch []byte) bool {
+	if w.JSON {
+		return validJSON(value, number, w.ValueBytes, scratch)
+	}
+	return validValue(value, number, w.ValueBytes, scratch)
 }
 
 // writes reports whether the workload modifies its data set.
@@ -137,7 +171,11 @@ func (w workload) writes() bool { return w.Updates+w.Inserts+w.Modifies > 0 }
 
 // dataSet returns the name of the workload's initial data set.
 func (w workload) dataSet() string {
-	return fmt.Sprintf("%s-%s", countName(w.Keys), sizeName(w.ValueBytes))
+	name := fmt.Sprintf("%s-%s", countName(w.Keys), sizeName(w.ValueBytes))
+	if w.JSON {
+		name += jsonSuffix
+	}
+	return name
 }
 
 // family returns the part of the workload's name before the slash.
@@ -191,7 +229,7 @@ func mainRows(p profile) []string {
 	large := countName(p.manyKeys)
 	return []string{
 		"fill-sync/100B-1", "fill-sync/100B-16", "fill-sync/100B-64", "fill-sync/100B-256",
-		"fill/100B-16", "fill/1KiB-16", "fill/8KiB-16",
+		"fill/100B-16", "fill/1KiB-16", "fill/8KiB-16", "fill/1KiB-16-json",
 		"read-uniform/" + small, "read-first/" + small, "read-zipf/" + small, "read-absent/" + small,
 		"read-uniform/" + large, "read-zipf/" + large, "read-absent/" + large,
 		"beyond-cache/cold", "beyond-cache/warm",
