@@ -35,23 +35,52 @@ type peerSilenceTracker struct {
 	pingsSinceProbe int // pings sent since a test connection showed that the peer is reachable
 }
 
+// scheduleSweep schedules the sweep for a call that has just been registered.
+//
+// Sweeps also measure silence, so that replies need not read the clock. They can be skipped only for a lone call on an
+// open connection, where the silence equals the call's age. A bulk call needs them to reset longestBulkTimeout.
+func (pc *peerConn) scheduleSweep(deadline time.Time, remaining time.Duration) {
+	m := pc.p.m
+	var dueIn time.Duration
+	if pc.open.Load() && !pc.p.isBulk {
+		sentAt := max(deadline.Sub(m.start)-remaining, 1)
+		isLone := pc.loneCallSentAt.CompareAndSwap(0, int64(sentAt))
+		if isLone {
+			dueIn = min(remaining, maxSweepDelay)
+		}
+	}
+	m.sweeper.Schedule(dueIn)
+}
+
+// takeLoneCallAge resets loneCallSentAt, and returns how long that call has waited, or 0 if there is none. The result is
+// capped, so that a long pause of this process does not count as the peer's silence.
+func (pc *peerConn) takeLoneCallAge(t time.Time) time.Duration {
+	sentAt := time.Duration(pc.loneCallSentAt.Swap(0))
+	if sentAt == 0 {
+		return 0
+	}
+	return min(t.Sub(pc.p.m.start)-sentAt, maxSweepDelay)
+}
+
 // closeIfUnresponsive closes a connection that has died without an error. A silent connection counts as dead if a
 // new connection to the peer succeeds, or if calls expire and nothing has arrived for StallTimeout.
-func (pc *peerConn) closeIfUnresponsive(expiredCalls int, callsRemain bool) {
+func (pc *peerConn) closeIfUnresponsive(expiredCalls int, callsRemain bool, loneCallAge time.Duration) {
 	heard := pc.receivedSinceSweep.Swap(false)
 	if !callsRemain {
 		pc.longestBulkTimeout.Store(0)
 	}
-	switch {
-	case heard:
+	silentFor := max(loneCallAge, sweepInterval)
+	if heard {
 		pc.silence = peerSilenceTracker{}
-		return
-	case expiredCalls == 0 && !callsRemain, !pc.open.Load():
+		silentFor = loneCallAge
+	}
+	hadCalls := expiredCalls != 0 || callsRemain
+	if silentFor <= 0 || !hadCalls || !pc.open.Load() {
 		return
 	}
 	s := &pc.silence
 	cfg := &pc.p.m.cfg
-	s.length += sweepInterval
+	s.length += silentFor
 	trips := probeRoundTrips * pc.p.RoundTrip()
 	switch {
 	case expiredCalls > 0 && s.length >= pc.stallTimeout():

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"example.com/kvstore/internal/base/run"
 )
 
 // MuxConfig configures a Mux. Fields that also exist in [Config] have the same meaning here.
@@ -63,11 +65,8 @@ type Mux struct {
 	// because even a nearby node may forward a call to the most distant node.
 	maxRoundTrip atomic.Int64
 
-	// sweeperArmed is set while sweepExpiredCalls is scheduled or running.
-	sweeperArmed atomic.Bool
-	timer        *time.Timer
-	// sweeps lets Close wait for a scheduled or running sweepExpiredCalls.
-	sweeps sync.WaitGroup
+	// sweeper runs sweepExpiredCalls.
+	sweeper *run.Sweeper
 
 	mu struct {
 		sync.Mutex // acquired before Peer.mu
@@ -87,8 +86,7 @@ type Mux struct {
 func NewMux(t Transport, cfg MuxConfig) (*Mux, error) {
 	m := &Mux{cfg: cfg, start: now()}
 	m.mu.peers = make(map[string]*Peer)
-	m.timer = time.AfterFunc(time.Hour, m.sweepExpiredCalls)
-	m.timer.Stop()
+	m.sweeper = run.NewSweeper(sweepInterval, m.sweepExpiredCalls)
 	ep, err := t.Open(Config{
 		Listen: cfg.Listen, Advertise: cfg.Advertise, Identity: cfg.Identity,
 		ClusterKey: cfg.ClusterKey, TLS: cfg.TLS, NameOf: cfg.NameOf, Incognito: cfg.Incognito, Refused: cfg.Refused, Limits: cfg.Limits,
@@ -242,10 +240,7 @@ func (m *Mux) Close() error {
 	}
 	// Closing the connections fails all their pending calls.
 	err := m.ep.Close()
-	if m.timer.Stop() {
-		m.sweeps.Done()
-	}
-	m.sweeps.Wait()
+	m.sweeper.Stop()
 	return err
 }
 
@@ -254,58 +249,22 @@ func (m *Mux) Close() error {
 // nondeterministic.
 const sweepInterval = 20*time.Millisecond + 7*time.Nanosecond
 
-// scheduleTimeoutSweep schedules sweepExpiredCalls unless it is already scheduled. It is called after a pending call has been
-// registered.
-func (m *Mux) scheduleTimeoutSweep() {
-	if m.sweeperArmed.Load() || !m.sweeperArmed.CompareAndSwap(false, true) {
-		return
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.mu.closed {
-		return
-	}
-	m.sweeps.Add(1)
-	m.timer.Reset(sweepInterval)
-}
+// maxSweepDelay limits how long a pending call goes without a sweep. It must be less than pingAfterSilence, because
+// sweeps also detect silent connections.
+const maxSweepDelay = 500 * time.Millisecond
 
-// sweepExpiredCalls fails the calls whose deadline has passed, and reschedules itself while calls are pending.
-//
-// Invariant: sweeperArmed is true whenever a call is pending. A caller registers its call before it reads
-// sweeperArmed, and the sweeper clears sweeperArmed before it checks for calls again. So either the caller sees
-// false, or the sweeper sees the call.
-func (m *Mux) sweepExpiredCalls() {
-	defer m.sweeps.Done()
+// sweepExpiredCalls fails the calls whose deadline has passed, and reports whether any calls are still pending.
+func (m *Mux) sweepExpiredCalls() (callsRemain bool) {
 	m.mu.Lock()
 	peers := m.mu.order
 	closed := m.mu.closed
 	m.mu.Unlock()
 	if closed {
-		return
+		return false
 	}
 	t := now()
-	callsRemain := false
 	for _, p := range peers {
 		callsRemain = p.sweepExpiredCalls(t) || callsRemain
 	}
-	if !callsRemain {
-		m.sweeperArmed.Store(false)
-		m.mu.Lock()
-		// A peer may have been added during the sweep.
-		peers = m.mu.order
-		m.mu.Unlock()
-		for _, p := range peers {
-			callsRemain = callsRemain || !p.calls.isIdle()
-		}
-		if callsRemain {
-			m.scheduleTimeoutSweep()
-		}
-		return
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if !m.mu.closed {
-		m.sweeps.Add(1)
-		m.timer.Reset(sweepInterval)
-	}
+	return callsRemain
 }

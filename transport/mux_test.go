@@ -124,7 +124,7 @@ func TestMuxDeadline(t *testing.T) {
 		require.EqualValues(t, 5, r.tag)
 		require.LessOrEqual(t, time.Since(began), 300*time.Millisecond+sweepInterval)
 		synctest.Wait()
-		require.False(t, a.sweeperArmed.Load(), "nothing is pending, so the sweeper sleeps")
+		require.False(t, a.sweeper.IsTicking(), "nothing is pending, so the sweeper sleeps")
 
 		// A reply that comes too late, and one more that nobody asked for, are dropped.
 		late.Reply(nil, nil)

@@ -101,7 +101,9 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		p.m.count.busy.Add(1)
 		return ErrBusy
 	}
-	p.m.scheduleTimeoutSweep()
+	if !p.m.sweeper.IsTicking() {
+		l.scheduleSweep(deadline, remaining)
+	}
 	if l.peerLeaving.Load() {
 		// Withdraw the call. The peer is shutting down, and the connection may close before a reply could arrive.
 		if _, _, ours := p.calls.takeCall(id); ours {
@@ -228,13 +230,17 @@ func (p *Peer) redial() {
 func (p *Peer) sweepExpiredCalls(t time.Time) (callsRemain bool) {
 	l := p.link.Load()
 	left := l != nil && l.peerLeaving.Load()
+	var loneCallAge time.Duration
+	if l != nil {
+		loneCallAge = l.takeLoneCallAge(t)
+	}
 	expired, callsRemain := p.calls.failExpiredCalls(int64(t.Sub(p.m.start)), ErrDeadline)
 	// Do not count expired pings as timed-out calls. Otherwise the connection could be closed as unresponsive while
 	// real calls still have time left.
 	expired -= int(p.trips.expiredPings.Swap(0))
 	p.m.count.expired.Add(uint64(expired))
 	if l != nil {
-		l.closeIfUnresponsive(expired, callsRemain)
+		l.closeIfUnresponsive(expired, callsRemain, loneCallAge)
 		if left && !callsRemain {
 			l.c.Close()
 		}
@@ -250,6 +256,9 @@ type peerConn struct {
 	// peerLeaving is set once the peer has announced its shutdown.
 	peerLeaving        atomic.Bool
 	receivedSinceSweep atomic.Bool
+	// loneCallSentAt is when the call was sent for which sweeps are being skipped, in nanoseconds since the start of
+	// the Mux. A received message or a sweep resets it to 0.
+	loneCallSentAt atomic.Int64
 
 	bulk bulkConn
 
@@ -312,6 +321,9 @@ func (pc *peerConn) Receive(c Conn, msg []byte) {
 	if !pc.receivedSinceSweep.Load() {
 		pc.receivedSinceSweep.Store(true)
 	}
+	if pc.loneCallSentAt.Load() != 0 {
+		pc.loneCallSentAt.Store(0)
+	}
 	m, err := decodeMessage(msg)
 	if err == nil && m.kind == kindLeave {
 		pc.handleLeave()
@@ -353,6 +365,8 @@ func (pc *peerConn) handleLeave() {
 	p.mu.Unlock()
 	if p.calls.isIdle() {
 		pc.c.Close()
+	} else {
+		p.m.sweeper.Schedule(0)
 	}
 }
 

@@ -203,12 +203,18 @@ func (r *pendingCallRing) failExpiredCalls(now int64, err error) (expired int, c
 	return expired, callsRemain
 }
 
-// isIdle reports whether the ring is known to hold no calls. After the last call has completed, the result stays
-// false until failExpiredCalls runs again.
+// isIdle reports whether the ring holds no calls. It reads the slots, because the flags in used stay set until the
+// next scan for timeouts.
 func (r *pendingCallRing) isIdle() bool {
-	for b := range r.used {
-		if r.used[b].Load() {
-			return false
+	for b := range r.blocks {
+		slots := r.blocks[b].Load()
+		if slots == nil {
+			continue
+		}
+		for i := range slots {
+			if slots[i].id.Load() != 0 {
+				return false
+			}
 		}
 	}
 	return true

@@ -76,46 +76,34 @@ func (c *quorumCall) awaitDecisionAndLock(done <-chan struct{}) {
 // tests nondeterministic.
 const watchdogInterval = 25*time.Millisecond + 19*time.Nanosecond
 
-// A deadlineWatchdog periodically checks the deadlines of all calls in flight, so that they need no timers. The transport
-// times out remote requests, but nothing else would notice a hung local disk.
+// A deadlineWatchdog checks the deadlines of all calls in flight, so that they need no timers. The transport times out
+// remote requests, but nothing else would notice a hung local disk.
 type deadlineWatchdog struct {
-	asleep atomic.Bool // set while there are no calls
-	alarm  run.Signal
+	sweeper *run.Sweeper
+	// writes and reads are buffers that runWatchdog reuses.
+	writes []*writeCall
+	reads  []*readCall
 }
 
-// wake restarts an idle watchdog. It must be called at the start of every call.
-func (s *deadlineWatchdog) wake() {
-	if s.asleep.Load() && s.asleep.CompareAndSwap(true, false) {
-		s.alarm.Set()
+// runWatchdog checks each call once, and reports whether there were any. Calls that are not waiting count too,
+// because a write may wait again to be throttled.
+func (c *Coordinator) runWatchdog() (callsRemain bool) {
+	s := &c.watchdog
+	now := run.Now()
+	s.writes = c.writes.AppendInUse(s.writes[:0])
+	for _, w := range s.writes {
+		w.mu.Lock()
+		if now.After(w.deadline) {
+			w.endWaitLocked()
+		}
+		if w.waiting && w.tally.Verdict() == replica.Pending {
+			w.endWaitIfOwnerIsBackLocked(w.tally.answers, w.tally.start, now)
+		}
+		w.mu.Unlock()
 	}
-}
-
-func (c *Coordinator) runWatchdog() {
-	var writes []*writeCall
-	var reads []*readCall
-	for s := &c.watchdog; c.life.SleepUnlessStopped(watchdogInterval); {
-		now := run.Now()
-		writes = c.writes.AppendInUse(writes[:0])
-		for _, w := range writes {
-			w.mu.Lock()
-			if now.After(w.deadline) {
-				w.endWaitLocked()
-			}
-			if w.waiting && w.tally.Verdict() == replica.Pending {
-				w.endWaitIfOwnerIsBackLocked(w.tally.answers, w.tally.start, now)
-			}
-			w.mu.Unlock()
-		}
-		reads = c.reads.AppendInUse(reads[:0])
-		for _, r := range reads {
-			r.timeOutOrHedgeIfDue(now)
-		}
-		s.asleep.Store(true)
-		if c.life.Calls.ActiveCalls() > 0 {
-			// Calls are still in flight, so schedule another check of their deadlines. They will not wake the
-			// watchdog themselves, because a call does that only when it starts.
-			s.wake()
-		}
-		_, _ = run.Wait(c.life.Context(), run.Forever, s.alarm)
+	s.reads = c.reads.AppendInUse(s.reads[:0])
+	for _, r := range s.reads {
+		r.timeOutOrHedgeIfDue(now)
 	}
+	return len(s.writes)+len(s.reads) > 0
 }

@@ -85,14 +85,19 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 	}
 	c.writes = run.NewPool(MaxInFlight, c.newWriteCall)
 	c.reads = run.NewPool(MaxInFlight, c.newReadCall)
-	c.watchdog.alarm = run.NewSignal()
+	c.watchdog.sweeper = run.NewSweeper(watchdogInterval, c.runWatchdog)
 	st.Throttle.SetReadCounter(c.ReadCount)
 	cl.Handle(replica.OpForward, c.serveForwardedCall)
 	return c
 }
 
-// Start starts the watchdog goroutine, which enforces the deadlines of calls.
-func (c *Coordinator) Start() { c.life.Go(c.runWatchdog) }
+// Start ties the watchdog, which enforces the deadlines of calls, to the node's lifecycle.
+func (c *Coordinator) Start() {
+	c.life.Go(func() {
+		<-c.life.Context().Done()
+		c.watchdog.sweeper.Stop()
+	})
+}
 
 // Close waits for the calls that other nodes have forwarded. The node must have stopped accepting requests.
 func (c *Coordinator) Close() { c.forwarded.Wait() }

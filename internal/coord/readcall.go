@@ -115,7 +115,6 @@ func (c *readCall) read(
 	f *QuorumFailure, start, deadline time.Time,
 ) readResult {
 	defer c.release()
-	c.coord.watchdog.wake()
 	c.refs.Store(1)
 	c.op = replica.OpRead
 	hedgeAfter := cluster.HedgeAfter
@@ -138,13 +137,17 @@ func (c *readCall) read(
 	}
 	c.targets = append(c.targets[:0], targets...)
 	c.encodeRequests(first, digests, f.Level == Strong, start)
+	hedgeAfter += cluster.LongestRoundTrip(targets[:first])
+	if s := c.coord.watchdog.sweeper; !s.IsTicking() {
+		s.Schedule(min(hedgeAfter, deadline.Sub(start)))
+	}
 
 	c.mu.Lock()
 	c.resetLocked(need)
 	c.caller = ctx
 	c.first = first
 	c.start = start
-	c.hedgeAt = start.Add(hedgeAfter + cluster.LongestRoundTrip(targets[:first]))
+	c.hedgeAt = start.Add(hedgeAfter)
 	c.deadline = deadline
 	c.waiting = true
 	c.mu.Unlock()
@@ -424,6 +427,9 @@ func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch u
 	// prepare that has lost should give up immediately, because the promises that it holds delay the winner.
 	if c.state.Verdict() != replica.Pending || err == errs.Stale || err == errs.Superseded {
 		c.endWaitLocked()
+	} else if c.waiting && err != nil {
+		// The read may have become impossible, in which case the watchdog must probe the remaining owners.
+		c.coord.watchdog.sweeper.Schedule(0)
 	}
 	c.mu.Unlock()
 	if err != nil {

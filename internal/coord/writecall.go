@@ -106,7 +106,6 @@ func (c *writeCall) send(
 	f *QuorumFailure, deadline time.Time,
 ) writeResult {
 	defer c.release()
-	c.coord.watchdog.wake()
 	c.refs.Store(int32(1 + len(targets)))
 	c.targets = append(c.targets[:0], targets...)
 	c.self = -1
@@ -134,6 +133,10 @@ func (c *writeCall) send(
 		c.endWaitLocked()
 	}
 	c.mu.Unlock()
+	if s := c.coord.watchdog.sweeper; !s.IsTicking() {
+		// A rejection, a reconnected owner or throttling can end a wait before the deadline, but only after these delays.
+		s.Schedule(min(cluster.HedgeAfter, maxThrottleDelay, deadline.Sub(c.local.Began)))
+	}
 
 	q.Epoch = v.Number
 	q.Stamp = c.coord.store.Clock.TimestampForMessageFromCachedTime(c.local.Began)
