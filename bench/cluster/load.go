@@ -68,8 +68,10 @@ func (l load) runCaller(t *tally, draw func() int) error {
 		began = from + rand.N(every)
 	}
 	for ended := time.Duration(0); max(began, ended) < until; {
+		called := ended
 		if began > ended {
 			time.Sleep(began - time.Since(start))
+			called = time.Since(start)
 		}
 		err := callWithTimeout(context.Background(), l.deadline, op)
 		ended = time.Since(start)
@@ -81,6 +83,9 @@ func (l load) runCaller(t *tally, draw func() int) error {
 			t.addError(err)
 		default:
 			t.Add(ended - began)
+			if every > 0 {
+				t.InCall.Add(ended - called)
+			}
 		}
 		if every > 0 {
 			// At a fixed rate, latency is measured from the call's scheduled time.

@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-const suiteNames = "embedded, client, failure, seconds, phases, lasting, held, light, strong, strong-failure, released, busy, calls, redis"
+const suiteNames = "embedded, client, failure, seconds, phases, lasting, held, light, levels, strong, strong-failure, released, busy, calls, redis"
 
 // options holds the settings of a benchmark run.
 type options struct {
@@ -74,7 +74,7 @@ func parseFlags(args []string) (o options) {
 	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 300ms for calls, "+
 		"1s for seconds and redis, 2s for busy, 3m for lasting and held, 3s for phases")
 	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 75ms for calls, "+
-		"250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held and light")
+		"250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held, light and levels")
 	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases, 10s for calls and redis")
 	f.DurationVar(&o.cellTimeout, "patience", 0,
 		"a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and lasting")

@@ -107,6 +107,8 @@ func (s suite) systemsOf(o options, w workload) (able []string) {
 			fmt.Fprintf(os.Stderr, "%s is left out of %s: name its program with -released\n", name, w.name)
 		case w.unsynced && sys.alwaysSyncs:
 			fmt.Fprintf(os.Stderr, "%s is left out of %s: it has no sync interval\n", name, w.name)
+		case w.Level >= allReplicas && !sys.everyLevel:
+			fmt.Fprintf(os.Stderr, "%s is left out of %s: only the system kvstore is measured at that level\n", name, w.name)
 		default:
 			able = append(able, name)
 		}

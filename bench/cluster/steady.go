@@ -18,6 +18,7 @@ type outcome struct {
 	OpsPerSecond float64 `json:"ops_per_second,omitzero"`
 	P50          float64 `json:"p50_us,omitzero"`
 	P99          float64 `json:"p99_us,omitzero"`
+	InCallP50    float64 `json:"in_call_p50_us,omitzero"`
 	CPU          float64 `json:"cpu_us_per_op,omitzero"`
 	Allocs       float64 `json:"allocs_per_op,omitzero"`
 	SocketWrites float64 `json:"socket_writes_per_op,omitzero"`
@@ -81,6 +82,7 @@ func summarize(d time.Duration, answers []answer) outcome {
 		OpsPerSecond: float64(all.Count()) / d.Seconds(),
 		P50:          all.Micros(0.50),
 		P99:          all.Micros(0.99),
+		InCallP50:    all.InCall.Micros(0.50),
 		CPU:          float64(sum.CPU) / 1e3 / ops,
 		Allocs:       float64(sum.Mallocs) / ops,
 		SocketWrites: float64(sum.SocketWrites) / ops,

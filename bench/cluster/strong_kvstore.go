@@ -30,11 +30,8 @@ func (s kvStore) increment(ctx context.Context, key string) error {
 // getAndSwap is the same as increment, because Update performs both the read and the conditional write.
 func (s kvStore) getAndSwap(ctx context.Context, key string) error { return s.increment(ctx, key) }
 
-var getStrong = []kvstore.GetOption{kvstore.Strong}
-
 func (s kvStore) strongGet(ctx context.Context, key string) ([]byte, error) {
-	item, err := s.kv.Get(ctx, key, getStrong...)
-	return item.Value, translateNotFound(err, kvstore.ErrNotFound)
+	return s.get(ctx, key, linearizable)
 }
 
 func (s kvStore) locker(name string) (func(context.Context) error, error) {

@@ -15,6 +15,7 @@ func TestStrongSuites(t *testing.T) {
 		"strong":         {"-systems", "kvstore"},
 		"strong-failure": {"-systems", "kvstore", "-workloads", "kill", "-warm", "400ms"},
 		"light":          {},
+		"levels":         {"-workloads", "get-all,get-strong,put-strong"},
 		"held":           {"-warm", "200ms", "-time", "900ms"},
 		"busy":           {"-systems", "kvstore"},
 		"released":       {"-systems", "released", "-released", self, "-workloads", "update,get-updated-restarted"},

@@ -36,18 +36,24 @@ type system struct {
 	alwaysSyncs bool
 	// fixedLevel is set if the consistency level is configured per node, not per call.
 	fixedLevel bool
+	// everyLevel is set if the system also runs workloads at allReplicas and linearizable.
+	everyLevel bool
 }
 
 // systems is the registry of systems by name, filled by init functions. Systems that take minutes to compile
 // require the build tag "peers" or "dragonboat".
 var systems = map[string]system{}
 
-// A level is a consistency level: a quorum or one replica. Each system uses its closest equivalent.
-type level bool
+// A level is a consistency level. For quorum and one, each system uses its closest equivalent. The others need a
+// system with everyLevel.
+type level int
 
 const (
-	quorum level = false
-	one    level = true
+	quorum level = iota
+	one
+	allReplicas
+	linearizable
+	numLevels
 )
 
 // A store is the key-value interface that every system under test implements.

@@ -9,36 +9,26 @@ import (
 )
 
 func init() {
-	systems["kvstore"] = system{open: openKV(nil), ours: true}
+	systems["kvstore"] = system{open: openKV(nil), ours: true, everyLevel: true}
 }
 
 // A kvStore calls an embedded node or a client.
 type kvStore struct{ kv kvstore.KV }
 
 // The option slices are built once, because variadic arguments of an interface method would be allocated on every
-// call.
+// call. levels.go adds those for linearizable.
 var (
-	putQuorum = []kvstore.PutOption{kvstore.Quorum}
-	putOne    = []kvstore.PutOption{kvstore.One}
-	getQuorum = []kvstore.GetOption{kvstore.Quorum}
-	getOne    = []kvstore.GetOption{kvstore.One}
+	putOptions = [numLevels][]kvstore.PutOption{quorum: {kvstore.Quorum}, one: {kvstore.One}, allReplicas: {kvstore.All}}
+	getOptions = [numLevels][]kvstore.GetOption{quorum: {kvstore.Quorum}, one: {kvstore.One}, allReplicas: {kvstore.All}}
 )
 
 func (s kvStore) put(ctx context.Context, key string, value []byte, l level) error {
-	opts := putQuorum
-	if l == one {
-		opts = putOne
-	}
-	_, err := s.kv.Put(ctx, key, value, opts...)
+	_, err := s.kv.Put(ctx, key, value, putOptions[l]...)
 	return err
 }
 
 func (s kvStore) get(ctx context.Context, key string, l level) ([]byte, error) {
-	opts := getQuorum
-	if l == one {
-		opts = getOne
-	}
-	item, err := s.kv.Get(ctx, key, opts...)
+	item, err := s.kv.Get(ctx, key, getOptions[l]...)
 	return item.Value, translateNotFound(err, kvstore.ErrNotFound)
 }
 

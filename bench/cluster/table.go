@@ -39,6 +39,7 @@ var costColumns = []struct {
 }{
 	{"p50 us", func(r result) float64 { return r.P50 }},
 	{"p99 us", p99Of},
+	{"p50 in the call, us", func(r result) float64 { return r.InCallP50 }},
 	{"CPU us/op", cpuOf},
 	{"peak MB", func(r result) float64 { return r.Peak }},
 	{"allocs/op", func(r result) float64 { return r.Allocs }},

@@ -30,9 +30,10 @@ type workload struct {
 	restarted  bool
 	keys       int // 0 means the -keys flag
 	valueBytes int // 0 means the -value flag
-	// load is the fraction of the peak rate at which the "lasting" and "light" suites run. Zero means the full
-	// rate.
+	// load is the fraction of the peak rate at which the "lasting" suite runs. Zero means the full rate.
 	load float64
+	// rate is the number of calls per second that all callers together make in the "light" suite.
+	rate float64
 	// fault, if set, injects a failure into a node's process.
 	fault func(*exec.Cmd) error
 	// phases lists the phases of a workload in the "phases" suite.
