@@ -49,18 +49,19 @@ type readCall struct {
 
 	// caller is the context whose memory budget is charged for the values read. It is nil once the coordinator
 	// stops waiting. mu guards this field and all that follow.
-	caller         context.Context
-	neededMemory   int // bytes needed for a value that exceeded the caller's memory budget, or 0
-	state          replica.Read
-	start, hedgeAt time.Time
-	first          int    // targets[:first] are asked at the start
-	asked          int    // targets[:asked] were asked
-	epoch          uint64 // the newest cluster epoch reported by an owner that refused the read
-	horizon        uint64 // the highest tombstone GC horizon reported, except by owners still receiving the partition
-	contested      uint64 // a bit for each target whose answer a Paxos ballot may undo
-	promised       uint64 // the highest competing ballot reported by an owner that refused the prepare
-	answers        []OwnerReplyOutcome
-	records        []replica.Record // indexed by target; the value buffers are reused
+	caller       context.Context
+	neededMemory int // bytes needed for a value that exceeded the caller's memory budget, or 0
+	state        replica.Read
+	start        time.Time
+	hedgeAfter   time.Duration // time from start until the next hedged request
+	first        int           // targets[:first] are asked at the start
+	asked        int           // targets[:asked] were asked
+	epoch        uint64        // the newest cluster epoch reported by an owner that refused the read
+	horizon      uint64        // the highest tombstone GC horizon reported, except by owners still receiving the partition
+	contested    uint64        // a bit for each target whose answer a Paxos ballot may undo
+	promised     uint64        // the highest competing ballot reported by an owner that refused the prepare
+	answers      []OwnerReplyOutcome
+	records      []replica.Record // indexed by target; the value buffers are reused
 }
 
 // A readResult is the state of a readCall when the coordinator stopped waiting.
@@ -147,7 +148,7 @@ func (c *readCall) read(
 	c.caller = ctx
 	c.first = first
 	c.start = start
-	c.hedgeAt = start.Add(hedgeAfter)
+	c.hedgeAfter = hedgeAfter
 	c.deadline = deadline
 	c.waiting = true
 	c.mu.Unlock()
@@ -469,16 +470,17 @@ func (c *readCall) timeOutOrHedgeIfDue(now time.Time) {
 	}
 	c.refs.Add(1) // safe, because the waiting coordinator still holds a reference
 	defer c.release()
-	hedge := now.After(c.hedgeAt) && c.asked < len(c.targets) && defences.SpareReads
+	waited := now.Sub(c.start)
+	hedge := waited > c.hedgeAfter && c.asked < len(c.targets) && defences.SpareReads
 	if hedge && c.prepare == nil {
 		// Schedule the next hedged request, and mark the silent owners as slow. A Paxos prepare skips both steps,
 		// because its owners may be waiting for a competing ballot.
-		c.hedgeAt = now.Add(hedgeDelay(c.targets[:c.asked+1]))
+		c.hedgeAfter = waited + hedgeDelay(c.targets[:c.asked+1])
 		c.coord.Counts.SpareReads.Add(1)
 		c.markSilentOwnersSlowLocked(now)
 	}
 	var awaited []*cluster.Node
-	if !c.state.Possible() || (c.optional && now.After(c.hedgeAt)) {
+	if !c.state.Possible() || (c.optional && waited > c.hedgeAfter) {
 		awaited = c.unansweredOwnersLocked()
 	}
 	c.mu.Unlock()
