@@ -149,6 +149,17 @@ func TestDecodedMapDoesNotAliasItsInput(t *testing.T) {
 	require.Equal(t, s.Append(nil), decoded.Append(nil))
 }
 
+// A State is shared between goroutines, so reading a field must not change its index.
+func TestReadingFieldsLeavesTheMapUnchanged(t *testing.T) {
+	m := Mutation{Kind: MapKind, Field: Field{"f", SetKind}, Add: []string{"a", "b", "c"}}
+	s, err := State{}.Apply(m, vclock.Dot{Stamp: 1})
+	require.NoError(t, err)
+	read := reencoded(t, s)
+	set, _ := read.Field(m.Field)
+	require.Equal(t, m.Add, set.Elements())
+	require.Equal(t, reencoded(t, s), read)
+}
+
 func TestScalarTakesAnyCount(t *testing.T) {
 	var s State
 	for i, want := range []int64{math.MaxInt64, math.MinInt64, 0, math.MinInt64, -1, math.MaxInt64} {

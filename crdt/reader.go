@@ -3,6 +3,7 @@ package crdt
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"example.com/kvstore/vclock"
 )
@@ -201,6 +202,11 @@ func (r *reader) validateNextElements(n int, previous []byte) (last []byte) {
 // large set. It stops at the first element that is invalid, has several dots, or contains a multi-byte varint. It
 // returns the number of elements left and the last valid name.
 func (r *reader) validateElementsFast(n int, previous []byte) (left int, last []byte) {
+	if r.sharesActors {
+		// A private copy saves the loop from testing sharesActors for each element.
+		r.actors = slices.Clone(r.actors)
+		r.sharesActors = false
+	}
 	b := r.b[r.off:]
 	actors := r.actors[:min(len(r.actors), 0x80)]
 	for ; n > 0 && len(b) > 0; n-- {
@@ -214,7 +220,7 @@ func (r *reader) validateElementsFast(n int, previous []byte) (left int, last []
 		if rest[0] != 1 || int(rest[1]) >= len(actors) || !bytesLess(previous, name) {
 			break
 		}
-		r.recordDot(&actors[rest[1]], binary.BigEndian.Uint64(rest[2:]))
+		actors[rest[1]].recordDot(binary.BigEndian.Uint64(rest[2:]))
 		b = b[end:]
 		previous = name
 	}
