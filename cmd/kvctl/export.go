@@ -95,6 +95,8 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 		if strings.HasSuffix(name, ".gz") {
 			write = e.writeCompressed
 		}
+		old, err := os.Stat(name)
+		hadContent := err == nil && old.Size() > 0
 		if err := replaceFile(name, write); err != nil {
 			return fmt.Errorf("exporting to %q: %w", name, err)
 		}
@@ -103,6 +105,8 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 		}
 		if e.keys == 0 && (selected.prefix != "" || selected.selectsKeyGroups()) {
 			out.notef("warning: %q now holds no records, because there are no keys %v", name, selected)
+		} else if e.keys == 0 && hadContent {
+			out.notef("warning: %q was replaced, and now holds no records; if you expected keys, check --addr", name)
 		}
 		if selected.selectsKeyGroups() {
 			e.printIfGrouped(out)
