@@ -28,7 +28,8 @@ func delCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "del KEY...", Aliases: []string{"delete"},
 		Short: "Delete keys by name, by prefix or by group",
-		Long: `Delete keys by name, whether or not they have a value. A key is never a pattern.
+		Long: `Delete keys by name, whether or not they have a value. A key is never a pattern,
+nor the name of a group.
 
 --prefix, --group with --all, and --group-prefix delete many keys. They ask for
 confirmation on a terminal, and need --yes elsewhere. Such a delete is not
