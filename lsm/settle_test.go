@@ -111,7 +111,7 @@ func TestLightWritesStillFreeSpace(t *testing.T) {
 			}
 			d.overwrite(90, 1, time.Second)
 			require.False(t, d.shouldSettle())
-			require.Less(t, d.relativeSize(), 0.85)
+			require.Less(t, d.relativeSize(), 0.9, "0.64 is live, a quarter may be garbage, and 0.03 was overwritten")
 		})
 	}
 	runWithDocuments(t, "deleted while others grow", func(t *testing.T, d *documentTree) {
