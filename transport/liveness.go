@@ -52,14 +52,13 @@ func (pc *peerConn) scheduleSweep(deadline time.Time, remaining time.Duration) {
 	m.sweeper.Schedule(dueIn)
 }
 
-// takeLoneCallAge resets loneCallSentAt, and returns how long that call has waited, or 0 if there is none. The result is
-// capped, so that a long pause of this process does not count as the peer's silence.
+// takeLoneCallAge resets loneCallSentAt, and returns how long that call has waited, or 0 if there is none.
 func (pc *peerConn) takeLoneCallAge(t time.Time) time.Duration {
 	sentAt := time.Duration(pc.loneCallSentAt.Swap(0))
 	if sentAt == 0 {
 		return 0
 	}
-	return min(t.Sub(pc.p.m.start)-sentAt, maxSweepDelay)
+	return t.Sub(pc.p.m.start) - sentAt
 }
 
 // closeIfUnresponsive closes a connection that has died without an error. A silent connection counts as dead if a

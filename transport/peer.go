@@ -239,8 +239,12 @@ func (p *Peer) sweepExpiredCalls(t time.Time) (callsRemain bool) {
 	// real calls still have time left.
 	expired -= int(p.trips.expiredPings.Swap(0))
 	p.m.count.expired.Add(uint64(expired))
+	if callsRemain && loneCallAge > 0 {
+		p.m.sweeper.TickFromStartOf(loneCallAge)
+	}
 	if l != nil {
-		l.closeIfUnresponsive(expired, callsRemain, loneCallAge)
+		// Cap the age, so that a long pause of this process does not count as the peer's silence.
+		l.closeIfUnresponsive(expired, callsRemain, min(loneCallAge, maxSweepDelay))
 		if left && !callsRemain {
 			l.c.Close()
 		}

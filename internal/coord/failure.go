@@ -174,8 +174,11 @@ func downReplicas(targets []cluster.Target) []ReplicaError {
 // QuorumFailureCause returns why a call got fewer answers than its consistency level requires: too many owners
 // failed, the context was cancelled, or time ran out.
 func QuorumFailureCause(ctx context.Context, v replica.Verdict) error {
+	// Requests expire together with the context, and either timer may fire first.
+	deadline, hasDeadline := ctx.Deadline()
+	isLate := hasDeadline && !run.Now().Before(deadline)
 	switch {
-	case v == replica.Impossible:
+	case v == replica.Impossible && !isLate:
 		return errs.Partial
 	case ctx.Err() != nil:
 		return run.TranslateContextErr(ctx)

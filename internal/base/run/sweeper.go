@@ -47,16 +47,19 @@ func (s *Sweeper) IsTicking() bool { return s.skipped.Load() == 0 }
 // already be visible to the sweep function.
 func (s *Sweeper) Schedule(dueIn time.Duration) {
 	if int64(dueIn) < s.skipped.Load() {
-		s.scheduleEarlier(dueIn)
+		s.scheduleEarlier(max(dueIn, 0).Truncate(s.interval), s.interval)
 	}
 }
 
-func (s *Sweeper) scheduleEarlier(dueIn time.Duration) {
-	skipped := max(dueIn, 0).Truncate(s.interval)
+// TickFromStartOf schedules the next sweep as if the ticks had begun with a call of the given age. The moment at which
+// that call times out then does not depend on calls that ended before it.
+func (s *Sweeper) TickFromStartOf(age time.Duration) { s.scheduleEarlier(0, s.interval-age%s.interval) }
+
+func (s *Sweeper) scheduleEarlier(skipped, untilTick time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.skipped.Store(min(s.skipped.Load(), int64(skipped)))
-	next := Now().Add(skipped + s.interval)
+	next := Now().Add(skipped + untilTick)
 	if s.mu.next.IsZero() || next.Before(s.mu.next) {
 		s.mu.next = next
 		s.setTimerLocked()
