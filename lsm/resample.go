@@ -155,7 +155,8 @@ func (t *Tree) samplesForRecentWrites(v *version) int {
 // estimateStoredRecordBytes estimates the size on disk of the token's largest record, or returns 0 if no table has the
 // token. An index shows only the sizes of blocks, so a small record counts as a whole block.
 func (t *Tree) estimateStoredRecordBytes(v *version, token uint64) (bytes int) {
-	for _, r := range v.slices[t.sliceIndex(token)] {
+	// The oldest run is the most likely to have the token. After a hit, only tables with large records need a look.
+	for _, r := range slices.Backward(v.slices[t.sliceIndex(token)]) {
 		f := r.findTable(token)
 		if f == nil {
 			continue
@@ -166,7 +167,11 @@ func (t *Tree) estimateStoredRecordBytes(v *version, token uint64) (bytes int) {
 				t.releaseResources(o.file, o.index)
 			}
 		}
-		if f.mayContain(0, token) {
+		if o := f.topIndex.Load(); o != nil && o.LargestBlockBytes() <= 2*fullBlockBytes {
+			if bytes == 0 && f.mayContain(0, token) {
+				bytes = fullBlockBytes
+			}
+		} else if f.mayContain(0, token) {
 			bytes = max(bytes, fullBlockBytes, int(float64(f.Bytes)*f.fractionInSpan(base.Span{Lo: token, Hi: token})))
 		}
 	}

@@ -124,6 +124,9 @@ func (o *TopIndex) malformedIndexError() error {
 // Meta returns the table's metadata.
 func (o *TopIndex) Meta() Meta { return o.meta }
 
+// LargestBlockBytes returns the size on disk of the table's largest block.
+func (o *TopIndex) LargestBlockBytes() uint64 { return o.pages.largestBlock }
+
 // topIndexBaseBytes is the approximate heap size of a TopIndex, excluding its slices.
 const topIndexBaseBytes = 512
 
@@ -159,6 +162,8 @@ type indexPages struct {
 	Index
 	at  []uint32 // offset of each page in the index section, then the end of the last page
 	sum []uint32
+	// largestBlock is the size on disk of the table's largest block.
+	largestBlock uint64
 }
 
 // splitIndexIntoPages builds the top-level index for an index section and returns the number of blocks.
@@ -178,6 +183,7 @@ func splitIndexIntoPages(section []byte, id uint64, foot footer) (p indexPages, 
 		if entries, ok = e.next(entries); !ok {
 			return p, 0, false
 		}
+		p.largestBlock = max(p.largestBlock, e.end-e.offset)
 		if page := i / pageBlocks; i%pageBlocks == 0 {
 			p.first[page] = e.first
 			p.offset[page] = e.offset
