@@ -53,6 +53,7 @@ func (t *Tree) compactLoop() {
 	for !t.stopped.Load() {
 		again := false
 		err := t.discardUnusedTables()
+		t.freeUnlinkedTables()
 		if err == nil {
 			again, err = t.compactNext()
 		}
@@ -476,7 +477,7 @@ func (t *Tree) compact(j *compactionJob) error {
 	var drops dropPlan
 	for _, r := range inputs {
 		files := r.tablesBetween(j.span.Lo, j.span.Hi)
-		cursors = append(cursors, &runCursor{v: j.v, files: files, lo: j.span.Lo, hi: j.span.Hi})
+		cursors = append(cursors, &runCursor{v: j.v, files: files, lo: j.span.Lo, hi: j.span.Hi, background: !j.keyGroupOnly})
 		for _, f := range files {
 			drops.dropFromTable(f, f.remainingSpans(j.v.dropped[f.ID]), base.Spans{j.span})
 			f.awaitsNextChunk.Store(j.span != base.AllTokens && !j.keyGroupOnly && !j.reclaimsSpace)

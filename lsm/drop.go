@@ -227,7 +227,7 @@ func (t *Tree) trimTable(j *compactionJob) error {
 	f := j.table
 	began := t.timeSinceOpen()
 	t.stats.readBytes.Add(f.Bytes)
-	m := t.newMerger([]cursor{&runCursor{v: j.v, files: []*tableFile{f}, hi: math.MaxUint64}})
+	m := t.newMerger([]cursor{&runCursor{v: j.v, files: []*tableFile{f}, hi: math.MaxUint64, background: true}})
 	out := runWriter{t: t, level: j.level, cold: j.cold, bytes: j.runs[0].bytes, slice: j.slice, run: f.Run}
 	p := t.newCompactionPacer(f.Bytes)
 	err := t.mergeInto(&out, m, j, true, nil, p)

@@ -456,6 +456,7 @@ func (o *runWriter) beginTable(s int) error {
 func (o *runWriter) tableOptions() table.WriterOptions {
 	w := o.t.o.tableOptions()
 	w.Memory = o.t.memory
+	w.MaxTransferBytes = o.t.maxTableTransferBytes
 	if (o.level == compaction.Bottom || o.intake) && o.t.o.ZstdBottom {
 		w.Compression = table.Zstd
 	}

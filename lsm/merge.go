@@ -68,6 +68,8 @@ type runCursor struct {
 	it     *table.Iter // nil before the first table and after the last
 	in     openTable   // the current table
 	err    error
+	// background is set if no caller waits for the records. See backgroundFile.
+	background bool
 }
 
 func (c *runCursor) Next() bool {
@@ -103,6 +105,9 @@ func (c *runCursor) Next() bool {
 		c.in, c.err = c.files[0].open()
 		if c.err != nil {
 			return false
+		}
+		if c.background {
+			c.in.readInBackground(c.files[0].t)
 		}
 		c.it = c.in.Iter(lo, c.hi)
 	}

@@ -121,6 +121,9 @@ type pacingState struct {
 	// waiting measures how long due compactions have waited to start.
 	waiting backlogAgeTracker
 	readers readActivity
+	callers callerActivity
+	// readTurn is a semaphore of capacity 1, which a backgroundFile holds during a short read.
+	readTurn chan struct{}
 	// yielder is shared by flushes and compactions to yield the processor.
 	yielder work.AdaptiveYielder
 	// firstLimit is the size limit of the first memtable after Open or an explicit flush. With Options.Stagger it
@@ -496,6 +499,13 @@ type readActivity struct {
 	reads [readSlots]paddedCounter // reads since Open, sharded to avoid contention
 }
 
+func (r *readActivity) total() (reads int64) {
+	for i := range r.reads {
+		reads += r.reads[i].Load()
+	}
+	return reads
+}
+
 // projectedMemtableFillTime returns how long a memtable would take to fill at the current write rate. Background
 // work uses the estimate to slow down for busy readers. If readers are not busy, the result is 0.
 func (t *Tree) projectedMemtableFillTime() time.Duration {
@@ -506,11 +516,8 @@ func (t *Tree) projectedMemtableFillTime() time.Duration {
 	if window < rateWindow {
 		return r.mu.fillTime
 	}
-	reads := int64(0)
+	reads := r.total()
 	logged := t.stats.logBytes.Load()
-	for i := range r.reads {
-		reads += r.reads[i].Load()
-	}
 	r.mu.fillTime = 0
 	if float64(reads-r.mu.reads) >= busyReads*window.Seconds() {
 		filled := float64(max(logged-r.mu.logged, 1)) / float64(t.o.MemtableBytes)

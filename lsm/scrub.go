@@ -80,6 +80,7 @@ func (f *tableFile) scrub(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	r.readInBackground(f.t)
 	since := f.t.timeSinceOpen()
 	err = r.Verify(func(n int) error {
 		err := f.t.paceScrub(ctx, n, f.t.timeSinceOpen()-since)

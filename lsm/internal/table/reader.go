@@ -22,6 +22,9 @@ func (o *TopIndex) Reader(f vfs.File, index *Index) Reader {
 	return Reader{TopIndex: o, f: f, index: index}
 }
 
+// WithFile returns a Reader that reads the same table through f. The caller must not close it.
+func (r *Reader) WithFile(f vfs.File) Reader { return r.TopIndex.Reader(f, r.index) }
+
 // Open opens the table that m describes, with index and filter in memory. The
 // Reader owns f from then on; after an error f is still the caller's.
 func Open(f vfs.File, m Meta) (*Reader, error) {

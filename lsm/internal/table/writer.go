@@ -41,6 +41,9 @@ type WriterOptions struct {
 	BitsPerKey float64
 	// Memory is an optional pool for the buffers that collect the filter's tokens.
 	Memory *offheap.Pool
+	// MaxTransferBytes, if set, is called before each write to the file. A positive result makes the writer pass
+	// about that many bytes at a time to the disk.
+	MaxTransferBytes func() int
 }
 
 func (o WriterOptions) blockBytes() int {
@@ -71,6 +74,8 @@ type Writer struct {
 	off          uint64 // file offset of buf
 	writeBackOff uint64 // offset up to which writeback has been started
 	hash         *xxhash.Digest
+	// writeSize is the size of the next write, and writeBackSize of the next writeback.
+	writeSize, writeBackSize int
 
 	block      blockWriter
 	compressor compressor
@@ -92,7 +97,20 @@ func NewWriter(f vfs.File, id uint64, o WriterOptions) *Writer {
 	w := &Writer{f: f, name: base.TableName(id), o: o, meta: Meta{ID: id}, hash: xxhash.New(), tokens: tokenBuffer{pool: o.Memory}}
 	w.buf = base.AppendHeader(make([]byte, 0, writeBytes+2*o.blockBytes()),
 		base.TableMagic, base.Header{Version: formatVersion, Number: id})
+	w.chooseWriteSizes()
 	return w
+}
+
+func (w *Writer) chooseWriteSizes() {
+	w.writeSize = writeBytes
+	w.writeBackSize = writeBackBytes
+	if w.o.MaxTransferBytes == nil {
+		return
+	}
+	if limit := w.o.MaxTransferBytes(); limit > 0 {
+		w.writeSize = min(limit, writeBytes)
+		w.writeBackSize = limit
+	}
 }
 
 // Add appends a record, which must be strictly above the last one by (token,
@@ -157,7 +175,7 @@ func (w *Writer) appendBlock(first uint64, stored []byte, kind byte) {
 	w.index = appendIndexEntry(w.index, first-w.first, w.nextOffset()-off)
 	w.first = first
 	w.blocks++
-	w.flush(writeBytes)
+	w.flush(w.writeSize)
 }
 
 // nextOffset returns the file offset of the next byte appended to buf.
@@ -179,12 +197,13 @@ func (w *Writer) flush(n int) {
 	}
 	w.hash.Write(w.buf)
 	w.off += uint64(len(w.buf))
-	if n := w.off - w.writeBackOff; n >= writeBackBytes {
+	if n := w.off - w.writeBackOff; n >= uint64(w.writeBackSize) {
 		// Start writeback early. Otherwise the final sync would write the whole table at once and delay the WAL.
 		w.f.WriteBack(int64(w.writeBackOff), int64(n))
 		w.writeBackOff = w.off
 	}
 	w.buf = w.buf[:0]
+	w.chooseWriteSizes()
 }
 
 // EstimatedSize returns the approximate size that the file would have if it were finished now.
@@ -248,6 +267,6 @@ func (w *Writer) appendSection(content func([]byte) []byte) uint64 {
 	off := w.nextOffset()
 	w.buf = content(w.buf)
 	w.appendChecksum(start, off)
-	w.flush(writeBytes)
+	w.flush(w.writeSize)
 	return off
 }

@@ -1,0 +1,199 @@
+package lsm
+
+import (
+	"crypto/rand"
+	"math"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/vclock"
+)
+
+// transferStats describes the I/O of tables. It leaves out small reads.
+type transferStats struct {
+	largestRead, largestWriteBack int64
+	unannouncedReads              int // reads that would start the kernel's read-ahead
+	reading, maxReading           int
+}
+
+// A transferMeter is a file system that collects transferStats.
+type transferMeter struct {
+	vfs.FS
+	readTime time.Duration
+	mu       sync.Mutex
+	stats    transferStats
+}
+
+func (m *transferMeter) takeStats() transferStats {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	stats := m.stats
+	m.stats = transferStats{reading: stats.reading}
+	return stats
+}
+
+func (m *transferMeter) Create(name string) (vfs.File, error) {
+	f, err := m.FS.Create(name)
+	if err != nil || !strings.HasSuffix(name, ".table") {
+		return f, err
+	}
+	return &meteredTable{File: f, m: m, announced: map[int64]int64{}}, nil
+}
+
+type meteredTable struct {
+	vfs.File
+	m         *transferMeter
+	announced map[int64]int64 // the lengths that ReadAhead was given, by offset
+}
+
+func (f *meteredTable) ReadAhead(off, n int64) {
+	f.m.mu.Lock()
+	defer f.m.mu.Unlock()
+	f.announced[off] = n
+}
+
+func (f *meteredTable) WriteBack(_, n int64) {
+	f.m.mu.Lock()
+	defer f.m.mu.Unlock()
+	f.m.stats.largestWriteBack = max(f.m.stats.largestWriteBack, n)
+}
+
+func (f *meteredTable) ReadAt(p []byte, off int64) (int, error) {
+	if len(p) <= maxReadWithoutTurn {
+		return f.File.ReadAt(p, off)
+	}
+	s := &f.m.stats
+	f.m.mu.Lock()
+	s.largestRead = max(s.largestRead, int64(len(p)))
+	if f.announced[off] < int64(len(p)) {
+		s.unannouncedReads++
+	}
+	s.reading++
+	s.maxReading = max(s.maxReading, s.reading)
+	f.m.mu.Unlock()
+	time.Sleep(f.m.readTime)
+	f.m.mu.Lock()
+	s.reading--
+	f.m.mu.Unlock()
+	return f.File.ReadAt(p, off)
+}
+
+const largeTableRecords = 1500
+
+// openWithLargeTable opens a tree that has one table of 3 MB.
+func openWithLargeTable(t *testing.T, fsys vfs.FS) *Tree {
+	tree := open(t, &Options{FS: fsys, Slices: 1})
+	t.Cleanup(func() { require.NoError(t, tree.Close()) })
+	value := make([]byte, 2000)
+	for i := range largeTableRecords {
+		rand.Read(value)
+		require.NoError(t, tree.Put(key(i), value))
+	}
+	require.NoError(t, tree.Flush())
+	// End the window in which these writes count as calls.
+	time.Sleep(callWindow)
+	tree.needsShortTransfers()
+	time.Sleep(callWindow)
+	return tree
+}
+
+// keepCalling makes 100 calls a second until the test ends.
+func keepCalling(t *testing.T, call func() error) {
+	var caller sync.WaitGroup
+	t.Cleanup(caller.Wait)
+	caller.Go(func() {
+		for t.Context().Err() == nil {
+			if err := call(); err != nil {
+				t.Error(err)
+			}
+			time.Sleep(10 * time.Millisecond)
+		}
+	})
+	time.Sleep(2 * callWindow)
+}
+
+func keepReading(t *testing.T, tree *Tree) {
+	keepCalling(t, func() error {
+		_, _, err := tree.Get(key(0))
+		return err
+	})
+}
+
+func scanInBackground(t *testing.T, tree *Tree) {
+	records := 0
+	for _, err := range tree.ScanAbove(0, math.MaxUint64, vclock.Dot{}) {
+		if err != nil {
+			t.Error(err)
+		}
+		records++
+	}
+	if records != largeTableRecords {
+		t.Errorf("the scan found %d records", records)
+	}
+}
+
+func TestTransfersAreShortOnlyBesideLightCallers(t *testing.T) {
+	writing := func(bytes int) func(*testing.T, *Tree) {
+		return func(t *testing.T, tree *Tree) {
+			keepCalling(t, func() error { return tree.Put(key(0), make([]byte, bytes)) })
+		}
+	}
+	for _, c := range []struct {
+		name  string
+		start func(*testing.T, *Tree)
+		short bool
+	}{
+		{"no callers", func(*testing.T, *Tree) {}, false},
+		{"readers", keepReading, true},
+		{"light writers", writing(100), true},
+		{"a bulk load", writing(200 << 10), false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				m := &transferMeter{FS: vfs.NewMem(1)}
+				tree := openWithLargeTable(t, m)
+				c.start(t, tree)
+				m.takeStats()
+
+				scanInBackground(t, tree)
+				require.NoError(t, tree.Scrub(t.Context()))
+				v := tree.acquireVersion(0)
+				_, sent, err := tree.appendBlocks(v, Blocks{Hi: math.MaxUint64, Floor: vclock.Dot{Stamp: math.MaxUint64}}, 1<<20)
+				tree.releaseVersion(v, 0)
+				require.NoError(t, err)
+				require.NotEmpty(t, sent)
+				require.NoError(t, tree.Compact(t.Context()))
+
+				s := m.takeStats()
+				require.Positive(t, s.largestWriteBack)
+				require.Equal(t, c.short, s.largestRead <= shortTransferBytes, "%+v", s)
+				require.Equal(t, c.short, s.largestWriteBack <= shortTransferBytes*5/4, "%+v", s)
+				require.Equal(t, c.short, s.unannouncedReads == 0, "%+v", s)
+			})
+		})
+	}
+}
+
+func TestBackgroundReadsTakeTurnsUnlessTheVolumeIsSlow(t *testing.T) {
+	const scans = 3
+	for readTime, concurrent := range map[time.Duration]int{time.Millisecond: 1, 50 * time.Millisecond: scans} {
+		synctest.Test(t, func(t *testing.T) {
+			m := &transferMeter{FS: vfs.NewMem(1), readTime: readTime}
+			tree := openWithLargeTable(t, m)
+			keepReading(t, tree)
+			m.takeStats()
+			var all sync.WaitGroup
+			for range scans {
+				all.Go(func() { scanInBackground(t, tree) })
+			}
+			all.Wait()
+			require.Equal(t, concurrent, m.takeStats().maxReading)
+		})
+	}
+}
