@@ -63,7 +63,10 @@ type BucketClient struct {
 	readSlots, readSlotsLock run.Semaphore
 	// RetryReadsLonger makes failed reads retry for about a minute. It must be set before the first request.
 	RetryReadsLonger bool
-	hasAnswered      atomic.Bool
+	// NeedsShortTransfers, if set, reports whether large transfers to a directory would delay the node's callers. It
+	// must be set before the first request.
+	NeedsShortTransfers func() bool
+	hasAnswered         atomic.Bool
 	// uplink and downlink adapt the timeouts of uploads and downloads to the observed network speed, which varies
 	// with other traffic.
 	uplink, downlink pace.SlowLinkBackoff
@@ -185,7 +188,7 @@ func callWithTimeout[T any](
 // after a timeout, and the caller must not reuse data after an error.
 func (r *BucketClient) put(ctx context.Context, name string, data []byte) error {
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: fewTries, borrowsBuffer: true}
-	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
+	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.putOnce(ctx, name, data) })
 	return err
 }
 
@@ -195,7 +198,7 @@ func (r *BucketClient) putWithLongRetry(ctx context.Context, name string, data [
 	data = bytes.Clone(data)
 	r.bulkBytesWritten.Add(int64(len(data)))
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: someTries}
-	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
+	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.putOnce(ctx, name, data) })
 	return err
 }
 

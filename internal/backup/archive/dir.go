@@ -48,6 +48,11 @@ type notDirectoryError struct{ error }
 
 // Put writes a temporary file and renames it, so that no reader sees a partial object.
 func (d *DirBucket) Put(_ context.Context, name string, data []byte) error {
+	return d.put(name, data, len(data), nil)
+}
+
+// put is like Put, but passes the data to the disk in pieces of the given size, and calls pause between them.
+func (d *DirBucket) put(name string, data []byte, pieceBytes int, pause func()) error {
 	exists, err := d.exists()
 	if err == nil && !exists {
 		err = vfs.MakeDir(d.FS, d.Path)
@@ -61,7 +66,7 @@ func (d *DirBucket) Put(_ context.Context, name string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteAt(data, 0)
+	err = writeInPieces(f, data, pieceBytes, pause)
 	err = errors.Join(err, f.Sync(), f.Close())
 	if err == nil {
 		err = d.FS.Rename(unfinished, file)
@@ -72,6 +77,19 @@ func (d *DirBucket) Put(_ context.Context, name string, data []byte) error {
 		return err
 	}
 	return d.FS.SyncDir(d.Path)
+}
+
+func writeInPieces(f vfs.File, data []byte, pieceBytes int, pause func()) error {
+	off := 0
+	for ; len(data)-off > pieceBytes; off += pieceBytes {
+		if _, err := f.WriteAt(data[off:off+pieceBytes], int64(off)); err != nil {
+			return err
+		}
+		f.WriteBack(int64(off), int64(pieceBytes))
+		pause()
+	}
+	_, err := f.WriteAt(data[off:], int64(off))
+	return err
 }
 
 // Get reads up to length bytes of a file, starting at offset.

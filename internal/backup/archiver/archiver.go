@@ -102,6 +102,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) 
 	}
 	a.maintenance = maintenanceWorker{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
 	cfg.Remote.RequireExistingDirectory(cfg.LocalState.get().Directory)
+	cfg.Remote.NeedsShortTransfers = a.needsShortTransfers
 	a.collector.init(a, a.logUploader.previousRun.Through)
 	a.loadGapTimestampRanges()
 	st.SetArchiveObserver(a.collector.addRecord)
@@ -191,6 +192,18 @@ func (a *Archiver) newPacer(ctx context.Context) (pauseBetweenSteps func(pace.Jo
 		}
 		return run.TranslateContextErr(ctx)
 	}
+}
+
+// needsShortTransfers reports whether the node has callers, and writes slowly enough for the archive to keep up in
+// small steps.
+func (a *Archiver) needsShortTransfers() bool {
+	const maxLogBytesPerSecond = 8 << 20
+	if a.life.Stopped() || !a.store.Throttle.IsBusyWithClients() || a.collector.isBatchNearUploadSize() {
+		return false
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.mu.logRate.short <= maxLogBytesPerSecond
 }
 
 // newRandomID returns an ID for an object name that is very likely unique across all nodes.

@@ -1,0 +1,48 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"time"
+
+	"example.com/kvstore/internal/base/run"
+)
+
+// Writing a whole object to a directory, or reading it back, occupies a core and the disk for many milliseconds. A
+// node whose callers would notice that works in pieces instead. Other buckets charge for each request, and the network
+// already divides their transfers.
+const (
+	pieceBytes = 256 << 10
+	piecePause = time.Millisecond
+)
+
+func (r *BucketClient) transfersInPieces() bool {
+	return r.Directory() != "" && r.NeedsShortTransfers != nil && r.NeedsShortTransfers()
+}
+
+// putOnce makes one attempt to store an object.
+func (r *BucketClient) putOnce(ctx context.Context, name string, data []byte) error {
+	if len(data) <= pieceBytes || !r.transfersInPieces() {
+		return r.bucket.Put(ctx, name, data)
+	}
+	return r.bucket.(*DirBucket).put(name, data, pieceBytes, func() { _ = run.Pause(ctx, piecePause) })
+}
+
+// hasStored reads an object back, and reports whether it has the given contents.
+func (r *BucketClient) hasStored(ctx context.Context, name Name, want []byte) (bool, error) {
+	step := len(want)
+	if step > pieceBytes && r.transfersInPieces() {
+		step = pieceBytes
+	}
+	for off := 0; off < len(want); off += step {
+		if off > 0 {
+			_ = run.Pause(ctx, piecePause)
+		}
+		piece := want[off:min(off+step, len(want))]
+		stored, err := r.get(ctx, name, off, len(piece))
+		if err != nil || !bytes.Equal(stored, piece) {
+			return false, err
+		}
+	}
+	return true, nil
+}
