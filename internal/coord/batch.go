@@ -2,6 +2,7 @@ package coord
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/base/defences"
@@ -64,6 +65,8 @@ type paxosBatch struct {
 	// replace is the record to propose if the batch has causal writes, and otherwise nil. It is the key's current
 	// record merged with those writes.
 	replace *vclock.Set
+	// settlesOriginals is set if an Update was postponed until this batch has had the key's causal writes chosen.
+	settlesOriginals bool
 
 	// uncancellable makes the batch go ahead even if one of its writers gives up, which normally cancels an unsent
 	// batch. The flag is set after a cancellation, so that the batches of a busy key are not cancelled forever.
@@ -262,6 +265,9 @@ func (c *strongCall) chooseWriteAndAddToBatch(b *paxosBatch) error {
 	switch {
 	case d.postpone, displacesExpiry:
 		c.out.postponed = true
+	case d.write != nil && c.runsFunction && !c.awaitedOriginals && b.exposesOriginals(*d.write):
+		c.out.postponed = true
+		b.settlesOriginals = true
 	case d.write != nil:
 		c.out.wrote = b.addPendingWrite(*d.write)
 		b.writers++
@@ -277,6 +283,18 @@ func (c *strongCall) chooseWriteAndAddToBatch(b *paxosBatch) error {
 		b.pending.Set = *d.replace
 	}
 	return nil
+}
+
+// exposesOriginals reports whether readers would see a causal write beside v, although v replaces it. The accept must
+// keep such a write in case the ballot loses (rule: replace-when-chosen), and only a CRDT that includes it hides it.
+func (b *paxosBatch) exposesOriginals(v paxos.ProposedValue) bool {
+	isOriginal := func(s vclock.Sibling) bool { return !s.Dot.Strong() }
+	if !v.Causal || b.found.Chosen || !slices.ContainsFunc(b.found.Siblings, isOriginal) {
+		return false
+	}
+	trial := b.pending
+	sent := b.found.KeepReplacedCausalSiblings(trial.ApplyWrite(v))
+	return slices.ContainsFunc(siblings.LiveValues(sent, b.now), isOriginal)
 }
 
 // addPendingWrite applies v in memory, where the batch's later calls will read it, and returns the resulting

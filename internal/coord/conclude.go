@@ -128,7 +128,10 @@ func (b *paxosBatch) summarizeLocked(q *strongCallQueue) paxos.BatchSummary {
 	// deadline (rule: not-late). On a busy key, every batch might contain a timed-out call. So after one
 	// cancellation, the next batch is sent as long as any call still waits for it.
 	facts.Cancelled = b.cancelled || !someAwait || (someLate && !b.uncancellable)
-	facts.CanUseLowBallot = !outcomeUnknown && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
+	// A no-op for causal writes supersedes no unseen write, so a lower ballot would only cost time. The delete of an
+	// expired value does supersede them (rule: low-seal).
+	forCausalWrites := b.replace != nil || (b.settlesOriginals && !b.expire)
+	facts.CanUseLowBallot = !outcomeUnknown && !forCausalWrites && q.lowBallots < maxLowBallots && defences.LowSeals
 	return facts
 }
 
@@ -214,6 +217,7 @@ func (b *paxosBatch) deliverResultsLocked(q *strongCallQueue, record vclock.Set)
 			call.proposal = paxos.Proposal{Node: call.proposal.Node}
 			call.written = nil
 			call.decidedIn = nil
+			call.awaitedOriginals = call.awaitedOriginals || b.settlesOriginals
 			continue
 		}
 		if invariants.Enabled {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
@@ -152,4 +153,48 @@ func TestNextBatchAwaitsEndedCalls(t *testing.T) {
 		}
 		require.Same(t, waiting, q.active)
 	}
+}
+
+func TestExposesOriginals(t *testing.T) {
+	const ballot = 128
+	setAfter := func(seen vclock.History, add ...string) []byte {
+		state, err := crdt.State{}.See(seen).Apply(crdt.Mutation{Kind: crdt.SetKind, Add: add}, paxos.WriteIDForBallot(ballot))
+		require.NoError(t, err)
+		return state.Append(nil)
+	}
+	original := vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: setAfter(vclock.History{}, "old")}
+	found := vclock.Set{}.Write(vclock.History{}, original)
+	for name, c := range map[string]struct {
+		next    vclock.Sibling
+		exposes bool
+	}{
+		"a change":       {vclock.Sibling{Value: setAfter(found.History, "new")}, false},
+		"an emptied set": {paxos.NewTombstoneWithPayload(vclock.Dot{}, setAfter(found.History)), false},
+		"another set":    {vclock.Sibling{Value: setAfter(vclock.History{}, "new")}, true},
+		"text":           {vclock.Sibling{Value: []byte("new")}, true},
+		"a delete":       {deletion.Sibling, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := &paxosBatch{found: paxos.PrepareResult{Ballot: ballot, Set: found}, now: time.UnixMilli(1000)}
+			b.pending = paxos.NewBatchRecordBuilder(b.found, ownNode, 0)
+			next := paxos.ProposedValue{Sibling: c.next, Causal: true}
+			require.Equal(t, c.exposes, b.exposesOriginals(next))
+			require.False(t, b.pending.HasWrite())
+			b.found.Chosen = true
+			require.False(t, b.exposesOriginals(next))
+		})
+	}
+}
+
+// TestExpiryBesidePostponedUpdateTakesLowBallot: an Update waits for the key's causal writes to be chosen, and a later
+// call of its batch finds the key expired. Under a high ballot, the delete would supersede writes that it has not seen.
+func TestExpiryBesidePostponedUpdateTakesLowBallot(t *testing.T) {
+	q := openBatch(agrees)
+	b := q.batch
+	b.found = paxos.PrepareResult{Ballot: 1000, Set: vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}})}
+	b.settlesOriginals = true
+	q.calls[0].decidedIn = b
+	require.Equal(t, paxos.BatchSendNoOp, b.summarizeLocked(q).NextAction())
+	b.expire = true
+	require.Equal(t, paxos.BatchRetryLow, b.summarizeLocked(q).NextAction())
 }

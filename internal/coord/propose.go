@@ -113,6 +113,9 @@ type strongCall struct {
 	// latest Paxos prepare did not find that write, but a later prepare could find and commit it.
 	writeMayResurface bool
 	ended             bool // the call is complete, and the out field holds its result
+	// awaitedOriginals is set once the call has waited for a batch to have the key's causal writes chosen. It waits
+	// only once, because a stream of such writes would starve it.
+	awaitedOriginals bool
 	// value is a buffer for the value that the call proposes, and saves an allocation. Each attempt may overwrite
 	// it, because the previous attempt is done with it by then.
 	value    paxos.ProposedValue

@@ -9,12 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
 )
 
 // This file has the calls that meet other keys' writes, and writes of their own key at a low level.
@@ -141,6 +143,108 @@ func TestSimChosenBallotReplacesLowChanges(t *testing.T) {
 		require.Empty(t, it.Siblings())
 		time.Sleep(time.Second)
 		absent(t, db(c, 1), "key")
+	})
+}
+
+// TestSimLosingUpdateKeepsLowChange: an Update makes text of a counter whose last change only its own node has.
+// That node is cut off before the accept, and the others choose a higher ballot.
+func TestSimLosingUpdateKeepsLowChange(t *testing.T) {
+	o := regions(20 * time.Millisecond)
+	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		awaitWhole(c)
+		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.All))
+		owner := probe.Store(db(c, 0))
+		dot := vclock.Dot{Stamp: owner.Clock.CurrentNonzeroTimestamp() + 1, Actor: owner.Self.CausalActor()}
+		change := vclock.Sibling{Dot: dot, Value: encodeCounter(t, vclock.History{}, dot, 10)}
+		copyTo(t, c, 0, "key", replica.FromSet(vclock.Set{}.Write(vclock.History{}, change)))
+		time.Sleep(time.Millisecond)
+
+		_, err := db(c, 0).Update(ctx, "key", func(kvstore.Item) ([]byte, error) {
+			c.Partition([]int{0})
+			return []byte("text"), nil
+		})
+		require.Error(t, err)
+		require.NoError(t, db(c, 1).Counter("key").Add(ctx, 100))
+		c.Heal()
+		c.Settle()
+		count, err := db(c, 1).Counter("key").Value(ctx, kvstore.All)
+		require.NoError(t, err)
+		require.EqualValues(t, 111, count)
+	})
+}
+
+func encodeCounter(t *testing.T, seen vclock.History, dot vclock.Dot, count int64) []byte {
+	state, err := crdt.State{}.See(seen).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: count}, dot)
+	require.NoError(t, err)
+	return state.Append(nil)
+}
+
+// TestSimReplacedValueIsNoSibling: a ballot has made a counter of a causal put, which is still stored beside it. An
+// Update replaces both. Its node is cut off one round trip later in each run, until the Update succeeds.
+func TestSimReplacedValueIsNoSibling(t *testing.T) {
+	const distance = 20 * time.Millisecond
+	unrelated := encodeCounter(t, vclock.History{}, paxos.WriteIDForBallot(1), 8)
+	for name, next := range map[string][]byte{"text": []byte("new"), "another counter": unrelated} {
+		t.Run(name, func(t *testing.T) {
+			sim.RunWhenReady(t, regions(distance), func(t *testing.T, c *kvtest.Cluster) {
+				awaitWhole(c)
+				for trips := range 10 {
+					key := fmt.Sprint("key", trips)
+					counter := storeCounterBesideOriginal(t, c, key)
+					ended := make(chan error, 1)
+					go func() {
+						_, err := db(c, 0).Update(ctx, key, func(kvstore.Item) ([]byte, error) { return next, nil })
+						ended <- err
+					}()
+					time.Sleep(distance*7/2 + time.Duration(trips)*2*distance)
+					c.Partition([]int{0})
+					updateErr := <-ended
+					it, err := db(c, 1).Get(ctx, key, kvstore.Strong)
+					require.NoError(t, err)
+					require.Empty(t, it.Siblings())
+					if updateErr == nil {
+						require.Equal(t, next, it.Value)
+						return
+					}
+					require.Contains(t, [][]byte{[]byte("7"), counter, next}, it.Value)
+					c.Heal()
+					c.Settle()
+				}
+				t.Fatal("no Update has succeeded")
+			})
+		})
+	}
+}
+
+// storeCounterBesideOriginal puts the number 7, and gives node 0 the record of a ballot that has added 1 to it.
+func storeCounterBesideOriginal(t *testing.T, c *kvtest.Cluster, key string) (counter []byte) {
+	number := put(t, db(c, 0), key, "7", kvstore.Replaces(kvstore.Version{}), kvstore.All)
+	found := paxos.PrepareResult{Ballot: promise(t, c, key, 0, 1, 2)}
+	found.Set = found.Write(vclock.History{}, vclock.Sibling{Dot: number.Clock().Max(), Value: []byte("7")})
+	counter = encodeCounter(t, found.History, paxos.WriteIDForBallot(found.Ballot), 8)
+	value := paxos.ProposedValue{Sibling: vclock.Sibling{Value: counter}, Causal: true}
+	record := new(paxos.Proposal).BuildRecordAndMarkSent(&found, value)
+	copyTo(t, c, 0, key, replica.FromSet(found.KeepReplacedCausalSiblings(record)))
+	return counter
+}
+
+// TestSimLowChangesStarveNoUpdate: each Update resets a counter, and its prepares keep finding new changes at One.
+func TestSimLowChangesStarveNoUpdate(t *testing.T) {
+	o := regions(20 * time.Millisecond)
+	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
+	reset := encodeCounter(t, vclock.History{}, paxos.WriteIDForBallot(1), 1)
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		awaitWhole(c)
+		stop := keepCalling(15*time.Millisecond, func() { _ = db(c, 0).Counter("key").Add(ctx, 1, kvstore.One) })
+		defer stop()
+		began := c.Now()
+		for i := range 9 {
+			time.Sleep(100 * time.Millisecond)
+			_, err := db(c, i).Update(ctx, "key", func(kvstore.Item) ([]byte, error) { return reset, nil })
+			require.NoError(t, err)
+		}
+		t.Logf("the Updates and their pauses took %v", c.Now()-began)
 	})
 }
 
