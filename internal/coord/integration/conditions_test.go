@@ -146,3 +146,32 @@ func TestSimStrongAsTheDefault(t *testing.T) {
 		require.Equal(t, 3, found)
 	})
 }
+
+// TestSimConditionAfterDeleteThatMissesExpiredValue: a causal delete leaves a value that it has not seen, even one that
+// has just expired. A node with a slow clock still returns that value, with the version that others return for the
+// absent key. So that version must fail, and the documented alternatives must work.
+func TestSimConditionAfterDeleteThatMissesExpiredValue(t *testing.T) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
+		awaitWhole(c)
+		c.Skew(2, -200*time.Millisecond)
+		kv := db(c, 0)
+		deleteAfterExpiry := func(key string) {
+			old := put(t, kv, key, "old", kvstore.All)
+			put(t, kv, key, "brief", kvstore.TTL(time.Second), kvstore.All)
+			time.Sleep(time.Second + 10*time.Millisecond)
+			require.NoError(t, kv.Delete(ctx, key, kvstore.Replaces(old), kvstore.All))
+		}
+
+		deleteAfterExpiry("retry")
+		stale := get(t, db(c, 2), "retry", "brief").Version
+		require.True(t, absent(t, kv, "retry").Version.Equal(stale))
+		_, err := kv.Put(ctx, "retry", []byte("new"), kvstore.IfUnchanged(stale))
+		put(t, kv, "retry", "new", kvstore.IfUnchanged(refused(t, err).Version))
+
+		deleteAfterExpiry("strong")
+		put(t, kv, "strong", "new", kvstore.IfUnchanged(absent(t, kv, "strong", kvstore.Strong).Version))
+
+		deleteAfterExpiry("absent")
+		put(t, kv, "absent", "new", kvstore.IfAbsent)
+	})
+}

@@ -48,9 +48,14 @@ type state struct {
 // facts is the part of a state that can be compared with ==.
 type facts struct {
 	unchanged witnesses     // the ops since which the key has not been written
-	expired   bool          // the last value has expired, so its version need not match any condition
 	now       time.Duration // the earliest time at which the last op can have taken effect
 	past      marks         // the ops so far
+
+	// expired is set if a value has expired and no write has replaced it. Unless the key also has a live value, its
+	// version then need not match any condition.
+	expired bool
+	// expiredSeenBy holds the ops whose versions cover all such values.
+	expiredSeenBy marks
 }
 
 func initialState() state { return state{facts: facts{unchanged: witnesses{origin, origin}}} }
@@ -103,10 +108,15 @@ func (s state) agedFrom(i int, by time.Duration) (all []state) {
 		all = s.agedFrom(i+1, by)
 	}
 	if expiry.isSet() && expiry.from <= by {
+		seenBy := s.siblings[i].seenBy.sure
+		if s.expired {
+			seenBy &= s.expiredSeenBy
+		}
+		s.expired, s.expiredSeenBy = true, seenBy
 		s.siblings, s.now = slices.Delete(slices.Clone(s.siblings), i, i+1), max(s.now, expiry.from)
 		s.unchanged.doubt()
 		if len(s.siblings) == 0 {
-			s.unchanged, s.expired = witnesses{}, true
+			s.unchanged = witnesses{}
 		}
 		all = append(all, s.agedFrom(i, by)...)
 	}
@@ -172,7 +182,9 @@ func (s state) after(o *op, met value, e effect) []state {
 	if !e.writes {
 		return []state{s}
 	}
-	s.expired = false
+	if o.class != causalWrite || s.expiredSeenBy&o.basis != 0 {
+		s.expired, s.expiredSeenBy = false, 0
+	}
 	written := sibling{value: e.next}
 	switch {
 	case o.class == causalWrite, o.half == arriving, o.spares != nil:
@@ -256,6 +268,9 @@ func (s state) witnessedBy(m marks) state {
 	}
 	s.unchanged.add(m)
 	if s.expired {
+		s.expiredSeenBy |= m
+	}
+	if s.expired && len(s.siblings) == 0 {
 		s.unchanged.sure &^= m
 	}
 	s.siblings = slices.Clone(s.siblings)

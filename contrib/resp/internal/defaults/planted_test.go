@@ -134,6 +134,25 @@ var plants = map[string]func(p *plant, right bool){
 		p.add("DB.Delete Replaces", 5, 6, arguments{basis: p.markOf(basis)}, done)
 		p.get(7, 8, choose(right, "2", ""))
 	},
+	"an expired value fails conditions until a causal delete has seen it": func(p *plant, right bool) {
+		before := p.put(1, 2, "1")
+		expiring := p.put(3, 4, "2")
+		expiring.ttl = tick
+		p.add("DB.Delete Replaces", 7, 8, arguments{basis: p.markOf(choose(right, before, expiring))}, done)
+		p.swap(11, 12, p.get(9, 10, ""), refused)
+	},
+	"the version of a read covers an expired sibling": func(p *plant, right bool) {
+		before := p.put(1, 2, "1")
+		p.add("DB.Put Replaces", 3, 4, arguments{text: "2", basis: origin, ttl: tick}, done)
+		after := p.get(7, 8, "1")
+		p.add("DB.Delete Replaces", 9, 10, arguments{basis: p.markOf(choose(right, before, after))}, done)
+		p.swap(13, 14, p.get(11, 12, ""), refused)
+	},
+	"an expired value fails no condition on a live one": func(p *plant, right bool) {
+		p.put(1, 2, "1").ttl = tick
+		p.add("DB.Put Replaces", 5, 6, arguments{text: "2", basis: origin}, done)
+		p.swap(9, 10, p.get(7, 8, "2"), choose(right, done, refused))
+	},
 	"overlapping puts come back only among faults": func(p *plant, right bool) {
 		p.disturbed = right
 		p.put(1, 9, "1")
