@@ -10,6 +10,9 @@ import (
 // it returns the open file, which the caller may truncate and must close. Otherwise the file is nil. The engine
 // detects this optional method by type assertion.
 func (o osFS) Unlink(name string) (File, error) {
+	if !isOnExtOrXFS(name) {
+		return nil, o.Remove(name)
+	}
 	// A symbolic link is only removed, because its target may belong to someone else.
 	f, err := openFile(nativePath(name), os.O_RDWR|unix.O_NOFOLLOW)
 	if err != nil {
@@ -22,6 +25,16 @@ func (o osFS) Unlink(name string) (File, error) {
 		return nil, err
 	}
 	return &osFile{file: f, raw: raw}, nil
+}
+
+// isOnExtOrXFS reports whether isOnlyReference can be trusted for the file. A FUSE or network file system may hide hard
+// links and readers. An overlay may copy the whole file when it is opened for writing.
+func isOnExtOrXFS(name string) bool {
+	var volume unix.Statfs_t
+	if err := unix.Statfs(nativePath(name), &volume); err != nil {
+		return false
+	}
+	return volume.Type == unix.EXT4_SUPER_MAGIC || volume.Type == unix.XFS_SUPER_MAGIC
 }
 
 // isOnlyReference reports whether fd's file has neither a name nor another descriptor. A checkpoint has hard links to

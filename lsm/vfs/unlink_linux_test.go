@@ -42,7 +42,7 @@ func TestUnlinkReturnsAnUnsharedFile(t *testing.T) {
 	_, err = osFS{}.Unlink(name)
 	require.ErrorIs(t, err, fs.ErrNotExist)
 	if f == nil {
-		t.Skip("the file system grants no lease")
+		t.Skip("the file system is neither ext4 nor XFS, or grants no lease")
 	}
 	defer f.Close()
 	require.NoError(t, f.Truncate(1))
