@@ -79,6 +79,7 @@ type Tree struct {
 	maintenanceSignal chan struct{} // capacity 1: wakes maintenanceLoop
 	discardMu         sync.Mutex    // serializes discardUnusedTables
 	unlinkedTables    chan vfs.File // capacity maxUnlinkedTables: removed tables that still take space
+	unfreedTables     atomic.Int32  // tables that are being unlinked, queued or truncated
 	coldMoveLock      chan struct{} // capacity 1: serializes moves to the cold directory
 	coldCreateLock    chan struct{} // capacity 1: serializes creating the cold directory
 	coldState         coldVolumeState

@@ -26,11 +26,13 @@ func (t *Tree) removeObsoleteTable(f *tableFile) {
 		t.removeOrRetryLater(f.name())
 		return
 	}
+	t.unfreedTables.Add(1)
 	file, err := fsys.Unlink(f.name())
 	if err != nil {
 		t.removeOrRetryLater(f.name())
 	}
 	if file == nil {
+		t.unfreedTables.Add(-1)
 		return
 	}
 	select {
@@ -38,6 +40,7 @@ func (t *Tree) removeObsoleteTable(f *tableFile) {
 		wake(t.compactSignal)
 	default:
 		file.Close()
+		t.unfreedTables.Add(-1)
 	}
 }
 
@@ -51,6 +54,7 @@ func (t *Tree) freeUnlinkedTables() {
 		select {
 		case file := <-t.unlinkedTables:
 			t.truncateAndClose(file)
+			t.unfreedTables.Add(-1)
 		default:
 			return
 		}

@@ -33,6 +33,7 @@ type unlinkedFile struct {
 
 func (f unlinkedFile) Truncate(size int64) error {
 	f.fs.truncations.Add(1)
+	time.Sleep(100 * time.Millisecond)
 	return f.File.Truncate(size)
 }
 
@@ -57,4 +58,15 @@ func TestTablesAreFreedInStepsOnlyBesideCallers(t *testing.T) {
 			require.Zero(t, fsys.open.Load())
 		})
 	}
+}
+
+func TestEraseWaitsForUnlinkedTables(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fsys := &unlinkingFS{FS: vfs.NewMem(1)}
+		tree := openWithLargeTable(t, fsys)
+		keepReading(t, tree)
+		require.NoError(t, tree.Erase(t.Context(), EraseOptions{}))
+		require.Positive(t, fsys.truncations.Load())
+		require.Zero(t, fsys.open.Load())
+	})
 }
