@@ -22,7 +22,9 @@ type unlinker interface {
 // removeObsoleteTable deletes the file of f, which must be closed.
 func (t *Tree) removeObsoleteTable(f *tableFile) {
 	fsys, ok := t.o.FS.(unlinker)
-	if !ok || f.Bytes <= truncateBytes || !t.mayFreeSpaceSlowly() {
+	// Unlinked tables count as used space, so even a full queue of them must not make the tree refuse puts.
+	hasSpareSpace := -t.space.shortfall.Load() > maxUnlinkedTables*int64(f.Bytes)
+	if !ok || f.Bytes <= truncateBytes || !hasSpareSpace || !t.mayFreeSpaceSlowly() {
 		t.removeOrRetryLater(f.name())
 		return
 	}

@@ -60,6 +60,23 @@ func TestTablesAreFreedInStepsOnlyBesideCallers(t *testing.T) {
 	}
 }
 
+func TestTablesAreFreedAtOnceWhenSpaceIsShort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fsys := &unlinkingFS{FS: tightVolume{vfs.NewMem(1)}}
+		tree := openWithLargeTable(t, fsys)
+		keepReading(t, tree)
+		require.NoError(t, tree.Put(key(0), nil))
+		require.NoError(t, tree.Compact(t.Context()))
+		time.Sleep(time.Second)
+		require.Zero(t, fsys.truncations.Load())
+	})
+}
+
+// A tightVolume always reports 40 MiB of free space.
+type tightVolume struct{ vfs.FS }
+
+func (tightVolume) Free(string) (int64, error) { return 40 << 20, nil }
+
 func TestEraseWaitsForUnlinkedTables(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fsys := &unlinkingFS{FS: vfs.NewMem(1)}
