@@ -15,7 +15,7 @@ const (
 	// shortTransferBytes takes about a millisecond on a cloud volume. Smaller transfers would use up its operations.
 	shortTransferBytes = 128 << 10
 	// maxTurnWait limits how long a background read waits for the others. A volume with high latency needs concurrent
-	// reads, and a hung cold volume must not stop the work on the main one.
+	// reads.
 	maxTurnWait = 5 * time.Millisecond
 	// maxReadWithoutTurn exempts small reads from waiting. An earlier piece has usually loaded their bytes.
 	maxReadWithoutTurn = 32 << 10
@@ -67,9 +67,12 @@ type backgroundFile struct {
 	t *Tree
 }
 
-// readInBackground makes the later reads of o go through a backgroundFile.
+// readInBackground makes the later reads of o go through a backgroundFile. Cold tables are exempt, because their
+// slow volume needs the kernel's read-ahead, and its reads would hold up those of the main volume.
 func (o *openTable) readInBackground(t *Tree) {
-	o.Reader = o.WithFile(backgroundFile{o.file.file, t})
+	if !o.file.f.Cold {
+		o.Reader = o.WithFile(backgroundFile{o.file.file, t})
+	}
 }
 
 func (f backgroundFile) ReadAt(p []byte, off int64) (n int, err error) {
