@@ -14,6 +14,9 @@ import (
 const (
 	pieceBytes = 256 << 10
 	piecePause = time.Millisecond
+	// After maxPiecewiseReadTime, the rest of an object is read at once. On a network mount, each piece costs several
+	// round trips.
+	maxPiecewiseReadTime = 100 * time.Millisecond
 )
 
 func (r *BucketClient) transfersInPieces() bool {
@@ -34,7 +37,11 @@ func (r *BucketClient) hasStored(ctx context.Context, name Name, want []byte) (b
 	if step > pieceBytes && r.transfersInPieces() {
 		step = pieceBytes
 	}
+	began := run.Now()
 	for off := 0; off < len(want); off += step {
+		if run.Since(began) >= maxPiecewiseReadTime {
+			step = len(want) - off
+		}
 		if off > 0 {
 			_ = run.Pause(ctx, piecePause)
 		}
