@@ -8,8 +8,8 @@ import (
 )
 
 // A volume has one queue, so a get or a WAL sync waits for every transfer that was issued before it. At 125 MB/s, a
-// megabyte takes 8 ms. While callers are active, background work therefore reads and writes tables in short transfers,
-// and its reads wait for each other in the process instead of in the volume's queue.
+// megabyte takes 8 ms. While callers are active, flushes, compactions and scrubs therefore use short transfers,
+// and their reads wait for each other in the process instead of in the volume's queue.
 
 const (
 	// shortTransferBytes takes about a millisecond on a cloud volume. Smaller transfers would use up its operations.
@@ -61,7 +61,7 @@ func (t *Tree) maxTableTransferBytes() int {
 	return 0
 }
 
-// A backgroundFile is a table's file as compactions, scrubs, exports and comparisons read it.
+// A backgroundFile is a table's file as compactions and scrubs read it.
 type backgroundFile struct {
 	vfs.File
 	t *Tree

@@ -2,7 +2,6 @@ package lsm
 
 import (
 	"crypto/rand"
-	"math"
 	"strings"
 	"sync"
 	"testing"
@@ -12,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/lsm/vfs"
-	"example.com/kvstore/vclock"
 )
 
 // transferStats describes the I/O of tables. It leaves out small reads.
@@ -125,19 +123,6 @@ func keepReading(t *testing.T, tree *Tree) {
 	})
 }
 
-func scanInBackground(t *testing.T, tree *Tree) {
-	records := 0
-	for _, err := range tree.ScanAbove(0, math.MaxUint64, vclock.Dot{}) {
-		if err != nil {
-			t.Error(err)
-		}
-		records++
-	}
-	if records != largeTableRecords {
-		t.Errorf("the scan found %d records", records)
-	}
-}
-
 func TestTransfersAreShortOnlyBesideLightCallers(t *testing.T) {
 	writing := func(bytes int) func(*testing.T, *Tree) {
 		return func(t *testing.T, tree *Tree) {
@@ -161,13 +146,7 @@ func TestTransfersAreShortOnlyBesideLightCallers(t *testing.T) {
 				c.start(t, tree)
 				m.takeStats()
 
-				scanInBackground(t, tree)
 				require.NoError(t, tree.Scrub(t.Context()))
-				v := tree.acquireVersion(0)
-				_, sent, err := tree.appendBlocks(v, Blocks{Hi: math.MaxUint64, Floor: vclock.Dot{Stamp: math.MaxUint64}}, 1<<20)
-				tree.releaseVersion(v, 0)
-				require.NoError(t, err)
-				require.NotEmpty(t, sent)
 				require.NoError(t, tree.Compact(t.Context()))
 
 				s := m.takeStats()
@@ -181,16 +160,20 @@ func TestTransfersAreShortOnlyBesideLightCallers(t *testing.T) {
 }
 
 func TestBackgroundReadsTakeTurnsUnlessTheVolumeIsSlow(t *testing.T) {
-	const scans = 3
-	for readTime, concurrent := range map[time.Duration]int{time.Millisecond: 1, 50 * time.Millisecond: scans} {
+	const scrubs = 3
+	for readTime, concurrent := range map[time.Duration]int{time.Millisecond: 1, 50 * time.Millisecond: scrubs} {
 		synctest.Test(t, func(t *testing.T) {
 			m := &transferMeter{FS: vfs.NewMem(1), readTime: readTime}
 			tree := openWithLargeTable(t, m)
 			keepReading(t, tree)
 			m.takeStats()
 			var all sync.WaitGroup
-			for range scans {
-				all.Go(func() { scanInBackground(t, tree) })
+			for range scrubs {
+				all.Go(func() {
+					if err := tree.Scrub(t.Context()); err != nil {
+						t.Error(err)
+					}
+				})
 			}
 			all.Wait()
 			require.Equal(t, concurrent, m.takeStats().maxReading)

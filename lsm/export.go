@@ -44,7 +44,7 @@ func (t *Tree) Export(want Blocks, limit int, use func(got Blocks, rest iter.Seq
 		return err
 	}
 	return use(got, func(yield func(Record, error) bool) {
-		t.scanVersion(v, got.Lo, got.Hi, scanMode{background: true}, func(f *tableFile) bool { return slices.Contains(sent, f) }, yieldCopies(yield))
+		t.scanVersion(v, got.Lo, got.Hi, false, func(f *tableFile) bool { return slices.Contains(sent, f) }, yieldCopies(yield))
 	})
 }
 
@@ -105,7 +105,6 @@ func (f *tableFile) exportBlocks(dst []byte, lo, hi uint64, limit int) (_ []byte
 	if err != nil {
 		return dst, hi, err
 	}
-	o.readInBackground(f.t)
 	dst, end, err = o.ExportBlocks(dst, lo, hi, limit)
 	return dst, end, errors.Join(f.noteReadError(err), o.release())
 }

@@ -300,6 +300,8 @@ type runWriter struct {
 	t     *Tree
 	level uint8
 	cold  bool // the tables go to the cold directory
+	// longTransfers exempts an import from short transfers, which would slow down a repair.
+	longTransfers bool
 	// intake is set if the tables are written by Import. Such tables may end up in the bottom level.
 	intake    bool
 	bytes     uint64 // expected size of each run, or 0 if unknown
@@ -456,7 +458,9 @@ func (o *runWriter) beginTable(s int) error {
 func (o *runWriter) tableOptions() table.WriterOptions {
 	w := o.t.o.tableOptions()
 	w.Memory = o.t.memory
-	w.MaxTransferBytes = o.t.maxTableTransferBytes
+	if !o.longTransfers {
+		w.MaxTransferBytes = o.t.maxTableTransferBytes
+	}
 	if (o.level == compaction.Bottom || o.intake) && o.t.o.ZstdBottom {
 		w.Compression = table.Zstd
 	}

@@ -199,6 +199,7 @@ func (t *Tree) newIntake() *Intake {
 	in := &Intake{t: t}
 	for _, l := range in.allRunWriters() {
 		l.t = t
+		l.longTransfers = true
 	}
 	if t.writesBottomLevelToColdDir() {
 		// Imports write to the main volume, but the bottom level belongs on the cold volume. Keep the tables in

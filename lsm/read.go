@@ -397,41 +397,33 @@ func (t *Tree) Latest(token uint64, visit func(Record)) {
 // iteration. The scan ends at the first error, and yields ErrCorrupt when it reaches a damaged range. Its tables
 // stay on disk until it ends.
 func (t *Tree) Scan(lo, hi uint64) iter.Seq2[Record, error] {
-	return t.scan(lo, hi, vclock.Dot{}, scanMode{})
+	return t.scan(lo, hi, vclock.Dot{}, false)
 }
 
 // ScanAbove is like Scan, but skips tables that have no dot (write ID) above floor, without opening them. It yields
 // every key with a dot above floor, and possibly others. A causal record may lack siblings at or below floor.
-// ScanAbove is meant for background work, and leaves the disk to concurrent gets and puts.
 func (t *Tree) ScanAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[Record, error] {
-	return t.scan(lo, hi, floor, scanMode{background: true})
+	return t.scan(lo, hi, floor, false)
 }
 
 // Salvage is like Scan, but yields the surviving records of damaged ranges instead of failing.
 func (t *Tree) Salvage(lo, hi uint64) iter.Seq2[Record, error] {
-	return t.scan(lo, hi, vclock.Dot{}, scanMode{salvage: true})
+	return t.scan(lo, hi, vclock.Dot{}, true)
 }
 
 // SalvageAbove is like ScanAbove, but yields the surviving records of damaged ranges instead of failing.
 func (t *Tree) SalvageAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[Record, error] {
-	return t.scan(lo, hi, floor, scanMode{salvage: true, background: true})
+	return t.scan(lo, hi, floor, true)
 }
 
 // ScanNoCopy is like Scan, but faster, because it yields pointers. A record must not be modified, is valid until the
 // next iteration, and is nil if there is an error.
 func (t *Tree) ScanNoCopy(lo, hi uint64) iter.Seq2[*Record, error] {
-	return t.scanNoCopy(lo, hi, vclock.Dot{}, scanMode{})
+	return t.scanNoCopy(lo, hi, vclock.Dot{}, false)
 }
 
-type scanMode struct {
-	// salvage makes the scan yield the surviving records of damaged ranges instead of failing.
-	salvage bool
-	// background makes the scan leave the disk to gets and puts. See backgroundFile.
-	background bool
-}
-
-func (t *Tree) scan(lo, hi uint64, floor vclock.Dot, mode scanMode) iter.Seq2[Record, error] {
-	return func(yield func(Record, error) bool) { t.scanNoCopy(lo, hi, floor, mode)(yieldCopies(yield)) }
+func (t *Tree) scan(lo, hi uint64, floor vclock.Dot, salvage bool) iter.Seq2[Record, error] {
+	return func(yield func(Record, error) bool) { t.scanNoCopy(lo, hi, floor, salvage)(yieldCopies(yield)) }
 }
 
 // yieldCopies adapts yield to a scan that produces pointers.
@@ -444,7 +436,7 @@ func yieldCopies(yield func(Record, error) bool) func(*Record, error) bool {
 	}
 }
 
-func (t *Tree) scanNoCopy(lo, hi uint64, floor vclock.Dot, mode scanMode) iter.Seq2[*Record, error] {
+func (t *Tree) scanNoCopy(lo, hi uint64, floor vclock.Dot, salvage bool) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		v := t.acquireVersion(0)
 		if v == nil {
@@ -452,14 +444,14 @@ func (t *Tree) scanNoCopy(lo, hi uint64, floor vclock.Dot, mode scanMode) iter.S
 			return
 		}
 		defer t.releaseVersion(v, 0)
-		t.scanVersion(v, lo, hi, mode, func(f *tableFile) bool { return !floor.Less(f.MaxDot) }, yield)
+		t.scanVersion(v, lo, hi, salvage, func(f *tableFile) bool { return !floor.Less(f.MaxDot) }, yield)
 	}
 }
 
 // scanVersion scans a version that the caller holds, omitting the tables for which skip returns true.
-func (t *Tree) scanVersion(v *version, lo, hi uint64, mode scanMode, skip func(*tableFile) bool, yield func(*Record, error) bool) {
+func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*tableFile) bool, yield func(*Record, error) bool) {
 	lost, damaged := v.firstDamagedRange(lo, hi)
-	if damaged && !mode.salvage {
+	if damaged && !salvage {
 		if lost.Lo == lo {
 			yield(nil, lost.corruptionError())
 			return
@@ -482,7 +474,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, mode scanMode, skip func(*
 				files = slices.DeleteFunc(files, func(f *tableFile) bool { return !f.mayContain(0, lo) })
 			}
 			if len(files) > 0 {
-				cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi, background: mode.background})
+				cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi})
 			}
 		}
 	}
@@ -512,7 +504,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, mode scanMode, skip func(*
 	switch err := m.Err(); {
 	case err != nil:
 		yield(nil, err)
-	case damaged && !mode.salvage:
+	case damaged && !salvage:
 		yield(nil, lost.corruptionError())
 	}
 }

@@ -154,7 +154,7 @@ func (s *sampler) readAll() (err error) {
 	// Ignore lost data during the scan. Tree.Sample has verified that the requested ranges are undamaged, so any
 	// known damage lies in the gaps between them.
 	const salvage = true
-	s.tree.scanVersion(s.version, s.spans[0].Lo, s.spans[len(s.spans)-1].Hi, scanMode{salvage: salvage}, skipNone, func(r *Record, scanErr error) bool {
+	s.tree.scanVersion(s.version, s.spans[0].Lo, s.spans[len(s.spans)-1].Hi, salvage, skipNone, func(r *Record, scanErr error) bool {
 		err = cmp.Or(scanErr, s.checkStopped())
 		if err == nil && s.spans.Contains(r.Token) {
 			s.Visit(r, 1)

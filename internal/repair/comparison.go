@@ -28,8 +28,6 @@ const (
 	maxRecordsPerTree = 1 << 17
 	// recordsPerPause is the number of records that a scan reads between two pauses.
 	recordsPerPause = 256
-	// bytesPerPause makes a scan of large records pause sooner.
-	bytesPerPause = 256 << 10
 	// maxOversleepCredit limits how much a scan shortens its later throttling pauses after one pause has lasted too
 	// long.
 	maxOversleepCredit = 5 * time.Millisecond
@@ -251,7 +249,6 @@ func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDiges
 	now := timer.resumedAt
 	unclocked := 0
 	scannedBefore := c.scannedBytes
-	scannedAtPause := c.scannedBytes
 	for rec, err := range c.scanLocalRecords(horizon) {
 		if err != nil {
 			return nil, read, errs.FromEngine(err)
@@ -271,8 +268,7 @@ func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDiges
 		}
 		read++
 		c.scannedBytes += int64(len(rec.Key) + len(rec.Value))
-		if read%recordsPerPause == 0 || c.scannedBytes-scannedAtPause >= bytesPerPause {
-			scannedAtPause = c.scannedBytes
+		if read%recordsPerPause == 0 {
 			if err := c.yieldToClients(ctx, &timer); err != nil {
 				return nil, read, err
 			}

@@ -46,8 +46,7 @@ func (s *Store) ScanHintEntries(yield func(HintEntry, error) bool) {
 		return min(s.Throttle.PauseDurationAfterWork(pace.CatchUp, worked), maxPaused-pacer.Paused)
 	})
 	passed := 0
-	// Unlike Scan, ScanAbove reads in short transfers while callers are active.
-	for rec, err := range s.tree.ScanAbove(lsm.FirstSystemToken, lsm.SystemToken-1, vclock.Dot{}) {
+	for rec, err := range s.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken-1) {
 		if err == nil && rec.Kind != lsm.Value {
 			passed++
 			if passed%pauseEvery == 0 {

@@ -63,7 +63,6 @@ type Mover struct {
 	rebuildPass partitionStreamer
 	// queue tracks how long stopping owners have been waiting to hand over their data. Only driveLoop uses it.
 	queue         fleet.HandoverQueue
-	readTime      pageReadTimer
 	streaming     pace.BacklogTimer
 	pollAllowance pace.SlowLinkBackoff
 	started       time.Time

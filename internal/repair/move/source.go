@@ -99,29 +99,12 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		// page. Make the requester retry.
 		return nil, nil, errs.Overloaded
 	}
-	page.Pause = m.store.Throttle.PauseDurationAfterWork(job, m.readTime.finishRead(began))
+	page.Pause = m.store.Throttle.PauseDurationAfterWork(job, run.Since(began))
 	head = page.AppendHead(nil, page.count)
 	if len(page.Blocks) == 0 {
 		return head, page.records, end()
 	}
 	return page.AppendBlocksHead(append(head, page.records...)), page.Blocks, end()
-}
-
-// A pageReadTimer measures how long this node works on pages. Concurrent reads mostly wait for each other, and the
-// receiver pauses for each page in turn, so their common time must count only once.
-type pageReadTimer struct {
-	mu           sync.Mutex
-	countedUntil time.Time
-}
-
-// finishRead returns the part of a read's duration that no other read has counted.
-func (t *pageReadTimer) finishRead(began time.Time) time.Duration {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	now := run.Now()
-	worked := min(now.Sub(began), now.Sub(t.countedUntil))
-	t.countedUntil = now
-	return worked
 }
 
 // An outgoingPage is a page of streamed data that this node is assembling for another node.
