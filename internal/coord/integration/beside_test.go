@@ -210,10 +210,24 @@ func TestSimReplacedValueIsNoSibling(t *testing.T) {
 					require.Contains(t, [][]byte{[]byte("7"), counter, next}, it.Value)
 					c.Heal()
 					c.Settle()
+					awaitConnections(c)
 				}
 				t.Fatal("no Update has succeeded")
 			})
 		})
+	}
+}
+
+// awaitConnections waits until all nodes are connected. Settle waits only for gossip, which can be faster than a redial.
+func awaitConnections(c *kvtest.Cluster) {
+	start := c.Now()
+	for _, n := range c.Running() {
+		for peer := range c.Nodes() {
+			for !probe.Cluster(n.DB()).View().Nodes[peer].Up() {
+				require.Less(c.T, c.Now()-start, time.Minute, "the nodes do not reconnect")
+				time.Sleep(50 * time.Millisecond)
+			}
+		}
 	}
 }
 
