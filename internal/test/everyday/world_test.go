@@ -207,9 +207,20 @@ func (w *world) fill(key func(name string) string, n, valueBytes int, opts ...kv
 		_, _ = random.Read(value) // It never fails.
 		batch.Put(key(strconv.Itoa(i)), value, opts...)
 		if batch.Len() == 500 || batch.Len()*valueBytes >= 500_000 || i == n-1 {
-			require.NoError(w.cluster.T, w.cluster.Node(0).DB().Apply(w.ctx, &batch))
+			w.applyWithRetry(&batch)
 			batch.Reset()
 		}
+	}
+}
+
+// applyWithRetry repeats a failed batch once. A fill has no pauses, so one slow flush can overload a node with little
+// memory.
+func (w *world) applyWithRetry(batch *kvstore.Batch) {
+	db := w.cluster.Node(0).DB()
+	if err := db.Apply(w.ctx, batch); err != nil {
+		require.ErrorContains(w.cluster.T, err, kvstore.ErrOverloaded.Error())
+		time.Sleep(time.Second)
+		require.NoError(w.cluster.T, db.Apply(w.ctx, batch))
 	}
 }
 
