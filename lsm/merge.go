@@ -60,7 +60,7 @@ func (c *memCursor) Close() error {
 	return nil
 }
 
-// runCursor walks the tables of a run, one after the other.
+// runCursor walks sorted tables that do not overlap, such as those of a run, one after the other.
 type runCursor struct {
 	files  []*tableFile // the current table, followed by the remaining ones
 	lo, hi uint64

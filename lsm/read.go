@@ -467,17 +467,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	for _, m := range v.mems {
 		cursors = append(cursors, &memCursor{c: m.Cursor(lo, hi)})
 	}
-	for s := t.sliceIndex(lo); lo <= hi && s <= t.sliceIndex(hi); s++ {
-		for _, u := range v.slices[s] {
-			files := slices.DeleteFunc(slices.Clone(u.tablesBetween(lo, hi)), skip)
-			if lo == hi {
-				files = slices.DeleteFunc(files, func(f *tableFile) bool { return !f.mayContain(0, lo) })
-			}
-			if len(files) > 0 {
-				cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi})
-			}
-		}
-	}
+	cursors = t.appendTableCursors(cursors, v, lo, hi, skip)
 	var m cursor
 	if len(cursors) == 1 {
 		m = cursors[0]
@@ -507,6 +497,32 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	case damaged && !salvage:
 		yield(nil, lost.corruptionError())
 	}
+}
+
+// appendTableCursors appends cursors that together cover the tables between lo and hi. Each cursor walks one run of
+// every keyspace slice in turn, so that a scan reads nothing of the slices that it does not approach.
+func (t *Tree) appendTableCursors(cursors []cursor, v *version, lo, hi uint64, skip func(*tableFile) bool) []cursor {
+	first := len(cursors)
+	for s := t.sliceIndex(lo); lo <= hi && s <= t.sliceIndex(hi); s++ {
+		next := first
+		for _, u := range v.slices[s] {
+			files := slices.DeleteFunc(slices.Clone(u.tablesBetween(lo, hi)), skip)
+			if lo == hi {
+				files = slices.DeleteFunc(files, func(f *tableFile) bool { return !f.mayContain(0, lo) })
+			}
+			if len(files) == 0 {
+				continue
+			}
+			if next == len(cursors) {
+				cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi})
+			} else {
+				c := cursors[next].(*runCursor)
+				c.files = append(c.files, files...)
+			}
+			next++
+		}
+	}
+	return cursors
 }
 
 // PrefetchTokens is the recommended number of tokens per Prefetch call.
