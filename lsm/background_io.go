@@ -26,6 +26,8 @@ const (
 	minCallsPerSecond = 20
 	// maxLogBytesPerSecond is the write rate above which background work needs the throughput of long transfers.
 	maxLogBytesPerSecond = 8 << 20
+	// maxShortTransferPressure is the compaction backlog, on a scale from 0 to 1, at which flushes are about to stall.
+	maxShortTransferPressure = 0.9
 )
 
 // callerActivity remembers whether the last callWindow had many calls that wrote little.
@@ -50,7 +52,7 @@ func (t *Tree) needsShortTransfers() bool {
 		a.calls = calls
 		a.logged = logged
 	}
-	return a.light && !t.areCompactionsBehind(t.projectedMemtableFillTime())
+	return a.light && t.compactionPressure() < maxShortTransferPressure
 }
 
 // maxTableTransferBytes returns how much a table's writer may pass to the disk at once, or 0 if there is no limit.

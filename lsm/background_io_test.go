@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"crypto/rand"
+	"math"
 	"strings"
 	"sync"
 	"testing"
@@ -179,4 +180,16 @@ func TestBackgroundReadsTakeTurnsUnlessTheVolumeIsSlow(t *testing.T) {
 			require.Equal(t, concurrent, m.takeStats().maxReading)
 		})
 	}
+}
+
+func TestTransfersStayShortUntilFlushesAreAboutToStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tree := openWithLargeTable(t, vfs.NewMem(1))
+		keepReading(t, tree)
+		synctest.Wait()
+		for pressure, short := range map[float64]bool{0.1: true, 0.8: true, 0.95: false} {
+			tree.pacing.tablePressure.Store(math.Float64bits(pressure))
+			require.Equal(t, short, tree.needsShortTransfers(), "pressure %v", pressure)
+		}
+	})
 }

@@ -243,12 +243,40 @@ func (t *Tree) updateCompactionBacklog(runsBySlice [][]compaction.Run, c compact
 	due := compaction.BacklogBytes(runsBySlice, c)
 	t.pacing.pending.Store(int64(due))
 	t.pacing.waiting.update(t.timeSinceOpen(), t.stats.readBytes.Load(), due)
+	t.pacing.tablePressure.Store(math.Float64bits(t.computeCompactionPressure(runsBySlice, c)))
+}
+
+// raiseCompactionPressure accounts for the runs of a flush or an import. All compaction goroutines may be busy for a
+// long time, and would otherwise keep pausing even after flushes have stalled at maxRuns. It assumes ample free space,
+// because a flush must not wait for that measurement.
+func (t *Tree) raiseCompactionPressure() {
+	if t.o.Loading != nil && t.o.Loading() {
+		return // Compactions are postponed on purpose.
+	}
+	v := t.acquireVersion(0)
+	if v == nil {
+		return
+	}
+	defer t.releaseVersion(v, 0)
+	runsBySlice := make([][]compaction.Run, len(v.slices))
+	for i, runs := range v.slices {
+		for _, r := range runs {
+			runsBySlice[i] = append(runsBySlice[i], compaction.Run{Level: r.level, Bytes: r.bytes})
+		}
+	}
+	pressure := t.computeCompactionPressure(runsBySlice, t.compactionPickOptions(math.MaxInt64))
+	if pressure > t.compactionPressure() {
+		t.pacing.tablePressure.Store(math.Float64bits(pressure))
+	}
+}
+
+func (t *Tree) computeCompactionPressure(runsBySlice [][]compaction.Run, c compaction.PickOptions) float64 {
 	// Start throttling writers about one flush after a compaction becomes due.
 	c.SlackBytes = uint64(2*t.o.MemtableBytes) + c.SlackBytes/2
 	if c.Cold {
 		c.SlackBytes = uint64(t.o.MemtableBytes / 4)
 	}
-	t.pacing.tablePressure.Store(math.Float64bits(compaction.WritePressure(runsBySlice, maxRuns, c)))
+	return compaction.WritePressure(runsBySlice, maxRuns, c)
 }
 
 // spaceForCompaction returns how many bytes a new compaction may write: the free space minus what running

@@ -120,6 +120,7 @@ func (t *Tree) flushLoop() {
 				t.log.RemoveIdleSegments()
 				wake(t.space.samplingSignal)
 			}
+			t.raiseCompactionPressure()
 			wake(t.compactSignal)
 		}
 	}

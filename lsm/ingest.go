@@ -55,6 +55,7 @@ func (t *Tree) Import(fill func(*Intake) error) error {
 	if err != nil {
 		return t.handleIngestError(in.abandon(err))
 	}
+	t.raiseCompactionPressure()
 	wake(t.compactSignal)
 	return nil
 }

@@ -441,7 +441,7 @@ func (p *compactionPacer) paceAfterRead(bytes int) {
 	p.bytes = 0
 	p.step = stepBytes
 	p.logged = logged
-	if (p.bytesSinceWrite == paceBytes && projectedFill == 0) || t.areCompactionsBehind(projectedFill) {
+	if (p.bytesSinceWrite == paceBytes && projectedFill == 0) || p.isBehind(projectedFill) {
 		p.due = now
 	} else if p.due-now >= minPause {
 		t.sleepUnlessStopping(p.due - now)
@@ -465,13 +465,22 @@ func (p *compactionPacer) targetStepDuration(rate float64, projectedFill, worked
 	return max(atRate, min(worked+t.o.Rest(worked), toKeepUp))
 }
 
-// areCompactionsBehind reports whether compactions must stop pausing, because their backlog may delay writers. It
-// tolerates a larger backlog if writes are slow and the program paces background work with Options.Rest.
-func (t *Tree) areCompactionsBehind(projectedFill time.Duration) bool {
-	if t.o.Rest != nil && projectedFill >= slowFillTime {
-		return t.compactionPressure() > highPressure
+// isBehind reports whether the compaction must stop pausing, because the backlog may delay writers. It tolerates a
+// larger backlog if writes are slow and the program paces background work with Options.Rest.
+func (p *compactionPacer) isBehind(projectedFill time.Duration) bool {
+	t := p.t
+	switch pressure := t.compactionPressure(); {
+	case pressure <= 0:
+		return false
+	case pressure > highPressure || t.o.Rest == nil:
+		return true
+	case projectedFill > 0:
+		return projectedFill < slowFillTime
+	case t.o.ColdBottom || t.space.filling.Load() || t.areCompactionsUrgent():
+		return true
 	}
-	return t.compactionPressure() > 0
+	// There is no projection if readers are few, or if the compaction reclaims space.
+	return t.memtableFillTime(0) < slowFillTime || !t.needsShortTransfers()
 }
 
 // Flushes and compactions normally run faster if the last memtable filled quickly. After a burst of writes has

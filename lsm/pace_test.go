@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"context"
 	"math"
 	"strings"
 	"sync"
@@ -506,4 +507,66 @@ func TestSurveyBreathes(t *testing.T) {
 		require.NoError(t, tree.Flush())
 		require.Zero(t, pause())
 	})
+}
+
+func TestFlushesRaisePressureWhileAllCompactorsAreBusy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		blocked, resume := context.WithCancel(t.Context())
+		o := small(vfs.NewMem(1))
+		o.Events = &EventListener{Compacted: func(CompactionInfo) { <-blocked.Done() }}
+		o.Slices = 2 * maxCompactors
+		o.MemtableBytes = 4 << 20
+		tree := open(t, o)
+		defer tree.Close()
+		defer resume()
+		for flush := range (compaction.MaxWaitingRuns + maxRuns) / 2 {
+			for i := range 300 {
+				require.NoError(t, tree.Put(key(1000*flush+i), nil))
+			}
+			require.NoError(t, tree.Flush())
+			synctest.Wait()
+		}
+		require.EqualValues(t, numCompactors(), tree.Metrics().Compactions)
+		require.Equal(t, 0.5, tree.compactionPressure())
+
+		resume()
+		time.Sleep(time.Minute)
+		require.Negative(t, tree.compactionPressure())
+	})
+}
+
+func TestCompactionKeepsPausingBesideSlowWriters(t *testing.T) {
+	for name, c := range map[string]struct {
+		fillTime time.Duration
+		logged   uint64
+		pressure float64
+		tight    bool
+		filling  bool
+		pauses   bool
+	}{
+		"slow writers":   {fillTime: time.Minute, logged: 1 << 20, pressure: 0.5, pauses: true},
+		"fast writers":   {fillTime: time.Second, logged: 1 << 20, pressure: 0.5},
+		"a new burst":    {fillTime: time.Minute, logged: 100 << 20, pressure: 0.5},
+		"high pressure":  {fillTime: time.Minute, logged: 1 << 20, pressure: 0.8},
+		"filling volume": {fillTime: time.Minute, logged: 1 << 20, pressure: 0.5, filling: true},
+		"short of space": {fillTime: time.Minute, logged: 1 << 20, pressure: 0.5, tight: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			o := small(vfs.NewMem(1))
+			o.Rest = func(time.Duration) time.Duration { return 0 }
+			tree := open(t, o)
+			defer tree.Close()
+			time.Sleep(time.Second + time.Millisecond)
+			p := tree.newCompactionPacer(1 << 30)
+			tree.stats.groups.Add(1000)
+			tree.stats.logBytes.Add(c.logged)
+			tree.pacing.lastFillTime.Store(int64(c.fillTime))
+			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
+			tree.space.refusingPuts.Store(c.tight)
+			tree.space.filling.Store(c.filling)
+			began := time.Now()
+			p.paceAfterRead(paceBytes)
+			require.Equal(t, c.pauses, time.Since(began) > 0, name)
+		})
+	}
 }

@@ -47,7 +47,8 @@ func (t *Tree) removeObsoleteTable(f *tableFile) {
 }
 
 func (t *Tree) mayFreeSpaceSlowly() bool {
-	return !t.closing.Load() && !t.space.refusingPuts.Load() && !t.flushBlocked.Load() && t.needsShortTransfers()
+	isUrgent := t.space.refusingPuts.Load() || t.flushBlocked.Load() || t.compactionPressure() > highPressure
+	return !t.closing.Load() && !isUrgent && t.needsShortTransfers()
 }
 
 // freeUnlinkedTables frees the space of the tables that removeObsoleteTable has queued.
