@@ -38,6 +38,7 @@
 //	rules_redis_test.go  how Redis commands change a value
 //	model_test.go        the sequential model, which adds time, versions and siblings
 //	excuses_test.go      the anomalies that the manual allows
+//	preview_test.go      reads that see the later of two causal writes without the earlier
 //	judge_test.go        prepares a history, and minimizes it if it fails
 //	search_test.go       runs Porcupine, and prunes its search for a valid order of the calls
 //	planted_test.go      histories that the checker must reject or accept

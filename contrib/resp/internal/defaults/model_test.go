@@ -56,6 +56,8 @@ type facts struct {
 	expired bool
 	// expiredSeenBy holds the ops whose versions cover all such values.
 	expiredSeenBy marks
+
+	preview preview
 }
 
 func initialState() state { return state{facts: facts{unchanged: witnesses{origin, origin}}} }
@@ -76,7 +78,7 @@ func (s state) hash() uint64 {
 
 // step returns all states that o can lead to, given its recorded result. It returns nil if o cannot come next.
 func (s state) step(o *op) (next []state) {
-	if s.past&o.follows != o.follows || s.past&o.precedes != 0 || s.now > o.end {
+	if s.past&o.follows != o.follows || s.past&o.precedes != 0 || s.now > o.end || s.preview.isOverdue(o) {
 		return nil
 	}
 	s.past |= o.mark
@@ -90,7 +92,7 @@ func (s state) step(o *op) (next []state) {
 		next = append(next, told)
 	}
 	for _, aged := range s.aged(o.end) {
-		next = append(next, aged.apply(o)...)
+		next = append(next, aged.applyOrPreview(o)...)
 	}
 	return next
 }

@@ -51,6 +51,24 @@ func (p *plant) swap(start, end time.Duration, basis *op, answer string) *op {
 	return p.add("DB.Put IfUnchanged", start, end, arguments{text: "9", basis: p.markOf(basis), ifChanged: refuse}, answer)
 }
 
+// replace appends a causal put with the version that an op has shown.
+func (p *plant) replace(start, end time.Duration, text string, basis *op) *op {
+	return p.add("DB.Put Replaces", start, end, arguments{text: text, basis: p.markOf(basis)}, done)
+}
+
+// getSiblings appends a Get that has seen exactly the given values.
+func (p *plant) getSiblings(start, end time.Duration, texts ...string) *op {
+	o := p.get(start, end, texts[0])
+	o.saw.siblings = &texts
+	return o
+}
+
+// replaceTwice appends a put of 1, and two causal puts that replace it: 2 from time 4 to 8, and 3 from 10 to 14.
+func (p *plant) replaceTwice() (first, second *op) {
+	basis := p.put(1, 2, "1")
+	return p.replace(4, 8, "2", basis), p.replace(10, 14, "3", basis)
+}
+
 // Each of these histories is right if its function is given true, and differs in one result if it is given false.
 var plants = map[string]func(p *plant, right bool){
 	"a read sees an acknowledged write": func(p *plant, right bool) {
@@ -97,6 +115,65 @@ var plants = map[string]func(p *plant, right bool){
 		basis := p.put(1, 2, "1")
 		p.add("DB.Put Replaces", 3, 6, arguments{text: "2", basis: p.markOf(basis)}, done)
 		p.get(choose[time.Duration](right, 5, 7), 8, "2").saw.siblings = &[]string{"1", "2"}
+	},
+	"a read misses a sibling only if it began before that was acknowledged": func(p *plant, right bool) {
+		p.replaceTwice()
+		p.getSiblings(choose[time.Duration](right, 7, 9), 15, "3")
+	},
+	"a read misses no sibling that an earlier read returned": func(p *plant, right bool) {
+		p.replaceTwice()
+		p.getSiblings(5, 6, choose(right, "1", "2"))
+		p.getSiblings(7, 15, "3")
+	},
+	"a Strong read misses no earlier sibling": func(p *plant, right bool) {
+		p.replaceTwice()
+		p.read(choose(right, "DB.Get", "DB.Get Strong"), 3, 15, "3").saw.siblings = &[]string{"3"}
+	},
+	"a read sees no sibling before its put began": func(p *plant, right bool) {
+		p.replaceTwice()
+		p.getSiblings(3, choose[time.Duration](right, 11, 9), "3")
+	},
+	"a sibling that a read has missed is not lost": func(p *plant, right bool) {
+		p.replaceTwice()
+		p.getSiblings(3, 15, "3")
+		p.getSiblings(16, 17, choose(right, []string{"2", "3"}, []string{"3"})...)
+	},
+	"only overlapping reads see one sibling each": func(p *plant, right bool) {
+		p.replaceTwice()
+		p.getSiblings(3, 11, "3")
+		p.getSiblings(choose[time.Duration](right, 10, 12), 13, "2")
+	},
+	"a read that misses a causal put sees the value that only this put replaces": func(p *plant, right bool) {
+		_, second := p.replaceTwice()
+		second.basis = origin
+		p.getSiblings(3, 15, choose(right, []string{"1", "3"}, []string{"3"})...)
+	},
+	"a read that misses a causal put finds nothing only after a delete": func(p *plant, right bool) {
+		basis := p.put(1, 2, "1")
+		p.replace(4, 5, "2", basis)
+		p.add("DB.Delete Replaces", 6, 7, arguments{basis: choose(right, p.markOf(basis), origin)}, done)
+		p.get(3, 8, "")
+	},
+	"a condition notices the sibling that its read has missed": func(p *plant, right bool) {
+		p.replaceTwice()
+		p.swap(16, 17, p.getSiblings(3, 15, "3"), choose(right, refused, done))
+	},
+	"a sibling that a read has seen early is not lost": func(p *plant, right bool) {
+		_, second := p.replaceTwice()
+		second.outcome = unknown
+		p.getSiblings(3, 15, "3")
+		p.getSiblings(16, 17, choose(right, []string{"2", "3"}, []string{"2"})...)
+	},
+	"a causal put keeps the sibling that its read has missed": func(p *plant, right bool) {
+		p.replaceTwice()
+		p.replace(16, 17, "4", p.getSiblings(3, 15, "3"))
+		p.getSiblings(18, 19, choose(right, []string{"2", "4"}, []string{"4"})...)
+	},
+	"a version does not cover the sibling that its read has missed": func(p *plant, right bool) {
+		first, second := p.replaceTwice()
+		choose(right, second, first).version = kvstore.NewVersion(1)
+		p.getSiblings(3, 15, "3").version = kvstore.NewVersion(1)
+		p.getSiblings(3, 15, "3").version = kvstore.NewVersion(1)
 	},
 	"a plain put beside a causal one takes effect in the end": func(p *plant, right bool) {
 		p.put(1, 2, "1")
@@ -213,21 +290,18 @@ func TestJudgeTellsRightFromWrong(t *testing.T) {
 // and fails only at the Get of 2. Until then four other puts race, for each of which the excuses allow three more ops.
 func TestJudgeFindsOneExcuseAmongManyRacingWrites(t *testing.T) {
 	p := plant{history{disturbed: true}}
-	replace := func(start, end time.Duration, text string, basis *op) {
-		p.add("DB.Put Replaces", start, end, arguments{text: text, basis: p.markOf(basis)}, done)
-	}
 	first := p.put(1, 2, "1")
 	p.get(3, 11, "6").saw.siblings = &[]string{"2", "3", "6"}
 	p.put(4, 17, "2").version = kvstore.NewVersion(2)
-	replace(5, 8, "3", first)
+	p.replace(5, 8, "3", first)
 	p.put(7, 24, "4")
-	replace(9, 13, "6", first)
+	p.replace(9, 13, "6", first)
 	p.put(12, 19, "7")
 	p.put(14, 23, "9")
 	alone := p.get(15, 21, "2")
 	alone.version, alone.saw.siblings = kvstore.NewVersion(2), &[]string{"2"}
 	p.put(18, 25, "11")
-	replace(22, 26, "12", alone)
+	p.replace(22, 26, "12", alone)
 	p.get(27, 28, "12").saw.siblings = &[]string{"11", "12"}
 	require.Empty(t, p.verdict())
 }

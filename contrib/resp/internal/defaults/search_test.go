@@ -88,6 +88,9 @@ func (s *search) step(from position, o *op) (next []any) {
 	if s.steps > maxSteps {
 		panic("this history is too hard to judge:\n" + s.history.String())
 	}
+	if o == endOfHistory && from.preview.write != nil {
+		return nil // A write that a read has returned must take effect.
+	}
 	if o == endOfHistory || from.over {
 		return []any{position{over: true}}
 	}
