@@ -69,6 +69,13 @@ func (p *plant) replaceTwice() (first, second *op) {
 	return p.replace(4, 8, "2", basis), p.replace(10, 14, "3", basis)
 }
 
+// putTwice appends two puts of 1 that end by time 3. It returns the first, whose version may or may not cover the second.
+func (p *plant) putTwice() *op {
+	first := p.put(0, 1, "1")
+	p.put(2, 3, "1")
+	return first
+}
+
 // Each of these histories is right if its function is given true, and differs in one result if it is given false.
 var plants = map[string]func(p *plant, right bool){
 	"a read sees an acknowledged write": func(p *plant, right bool) {
@@ -163,6 +170,27 @@ var plants = map[string]func(p *plant, right bool){
 		second.outcome = unknown
 		p.getSiblings(3, 15, "3")
 		p.getSiblings(16, 17, choose(right, []string{"2", "3"}, []string{"2"})...)
+	},
+	"a value that a read has seen replaced early does not return": func(p *plant, right bool) {
+		basis := p.putTwice()
+		p.replace(5, 8, "2", basis).basis = origin
+		p.replace(10, 14, "3", basis)
+		p.getSiblings(4, 15, "3")
+		p.getSiblings(16, 17, choose(right, []string{"2", "3"}, []string{"1", "2", "3"})...)
+	},
+	"a value that a read has seen deleted early does not return": func(p *plant, right bool) {
+		basis := p.putTwice()
+		p.replace(5, 8, "2", basis).basis = origin
+		p.add("DB.Delete Replaces", 10, 14, arguments{basis: p.markOf(basis)}, done)
+		p.get(4, 15, "")
+		p.getSiblings(16, 17, choose(right, []string{"2"}, []string{"1", "2"})...)
+	},
+	"a possibly covered value stays only if the early read has returned it": func(p *plant, right bool) {
+		basis := p.putTwice()
+		p.replace(5, 8, "2", basis)
+		p.replace(10, 14, "3", basis)
+		p.getSiblings(4, 15, choose(right, []string{"1", "3"}, []string{"3"})...)
+		p.getSiblings(16, 17, "1", "2", "3")
 	},
 	"a causal put keeps the sibling that its read has missed": func(p *plant, right bool) {
 		p.replaceTwice()

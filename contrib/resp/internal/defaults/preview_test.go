@@ -31,35 +31,48 @@ func previewCausalWrite(h *history, o *op) []*op {
 	return []*op{o}
 }
 
-// startPreviews returns a state for each causal write whose preview explains the result of the read.
+// startPreviews returns a state for each preview of a causal write that explains the result of the read.
 func (s state) startPreviews(read *op) (next []state) {
 	for _, write := range read.mayPreview {
-		if !s.fitsPreview(read, write) {
-			continue
-		}
-		after := s.witnessedBy(read.mark)
-		after.preview = preview{write: write, readers: s.preview.readers | read.mark, due: read.end}
+		started := preview{write: write, readers: s.preview.readers | read.mark, due: read.end}
 		if s.preview.write != nil {
-			after.preview.due = min(read.end, s.preview.due)
+			started.due = min(read.end, s.preview.due)
 		}
-		next = append(next, after)
+		for _, seen := range s.previewedStates(read, write) {
+			after := s.withCertainRemovals(write, seen).witnessedBy(read.mark)
+			after.preview = started
+			next = append(next, after)
+		}
 	}
 	return next
 }
 
-// fitsPreview reports whether the write could come next, and the read would then have its result.
-func (s state) fitsPreview(read, write *op) bool {
+// previewedStates returns the states that fit the read's result, among those that the write leads to if it comes next.
+func (s state) previewedStates(read, write *op) []state {
 	isOrdered := s.past&write.mark != 0
 	lacksBasis := (s.past|origin)&write.basis == 0
 	hasOtherPreview := s.preview.write != nil && s.preview.write != write
 	if isOrdered || lacksBasis || hasOtherPreview {
-		return false
+		return nil
 	}
 	// The readers have seen the write, so their versions may cover its version and each other's.
 	s.past &^= s.preview.readers | read.mark
 	whole := *write
 	whole.half = 0
-	return slices.ContainsFunc(s.apply(&whole), func(after state) bool { return len(after.apply(read)) > 0 })
+	return slices.DeleteFunc(s.apply(&whole), func(after state) bool { return len(after.apply(read)) == 0 })
+}
+
+// withCertainRemovals records that the write's basis surely covers the siblings that are missing from seen. Otherwise
+// the write could keep a sibling that a read has already seen it remove.
+func (s state) withCertainRemovals(write *op, seen state) state {
+	kept := seen.shown()
+	s.siblings = slices.Clone(s.siblings)
+	for i, old := range s.siblings {
+		if !slices.Contains(kept, old.value) {
+			s.siblings[i].seenBy.add(write.basis)
+		}
+	}
+	return s
 }
 
 // applyOrPreview is like apply, but tries a preview for a read that does not fit. During a preview, it allows only reads
