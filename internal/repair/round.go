@@ -248,7 +248,7 @@ func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster
 	for tries := 1; ; tries++ {
 		reply, err := r.RequestGCRoundStep(uid, m)
 		stillWorking := errs.IsAny(err, errs.Timeout, errs.Overloaded)
-		outlastsOutage := errors.Is(err, errs.Down) && run.Since(roundBegan) >= longFetchTime
+		outlastsOutage := errs.IsAny(err, errs.Down, errs.Disconnected) && run.Since(roundBegan) >= longFetchTime
 		if !stillWorking && !outlastsOutage {
 			return reply, err
 		}
@@ -258,7 +258,7 @@ func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster
 			tries = 0
 		}
 		if fetching && run.Since(reminded) > keepAliveInterval {
-			if err := r.keepGCRoundAlive(m, uid); err != nil && !errs.IsAny(err, errs.Timeout, errs.Overloaded, errs.Down) {
+			if err := r.keepGCRoundAlive(m, uid); err != nil && !errs.IsAny(err, errs.Timeout, errs.Overloaded, errs.Down, errs.Disconnected) {
 				return reply, err
 			}
 			reminded = run.Now()

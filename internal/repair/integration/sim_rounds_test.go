@@ -265,6 +265,10 @@ func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
 // largeStore runs two owners that take minutes to read their tables, none of which is behind a
 // horizon. passed gives the number of partitions in which the horizon has passed them since.
 func largeStore(t *testing.T, partitions int, scene func(c *kvtest.Cluster, passed func() int)) {
+	largeStoreWithKeys(t, partitions, 2000, scene)
+}
+
+func largeStoreWithKeys(t *testing.T, partitions, keys int, scene func(c *kvtest.Cluster, passed func() int)) {
 	var delay atomic.Int64
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) {
 		o.Partitions = partitions
@@ -275,7 +279,7 @@ func largeStore(t *testing.T, partitions int, scene func(c *kvtest.Cluster, pass
 		c.Settle()
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.FillEngineWithRandomValues(n.DB(), now, 2000, 4000))
+			require.NoError(c.T, probe.FillEngineWithRandomValues(n.DB(), now, keys, 4000))
 			require.NoError(c.T, probe.Compact(n.DB()))
 		}
 		delay.Store(int64(500 * time.Millisecond))
@@ -353,11 +357,15 @@ func TestSimRepairAcrossRound(t *testing.T) {
 // where it was when the network has been down.
 func TestSimRoundOfLargePartition(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	largeStore(t, 1, func(c *kvtest.Cluster, passed func() int) {
-		time.Sleep(100 * time.Second)
-		c.Partition([]int{0})
-		time.Sleep(15 * time.Second)
-		c.Heal()
+	largeStoreWithKeys(t, 1, 12_000, func(c *kvtest.Cluster, passed func() int) {
+		// The outages begin at different points of a request, so that some end it with a lost connection.
+		for i := range time.Duration(6) {
+			time.Sleep((100 + i) * time.Second)
+			c.Partition([]int{0})
+			time.Sleep(15 * time.Second)
+			c.Heal()
+		}
+		require.Zero(c.T, passed(), "the round has ended before the last outage")
 		for start := c.Now(); passed() == 0; time.Sleep(time.Second) {
 			require.Less(c.T, c.Now()-start, 30*time.Minute)
 		}
