@@ -40,12 +40,16 @@ func TestPreconditionsKeepTheLevel(t *testing.T) {
 func TestConcurrentPreconditionsAtAllDoNotConflict(t *testing.T) {
 	kvtest.Run(t, 1, nil, func(cl *kvtest.Cluster) {
 		cl.Settle()
-		c := caller{cl.T, Handler(cl.Node(0).DB(), nil)}
-		c.want(204, "PUT /kv/k", "v")
-		var writers sync.WaitGroup
-		for range 2 * maxConditionalWrites {
-			writers.Go(func() { c.want(204, "PUT /kv/k?level=all", "v", "If-Match: *") })
+		for _, kv := range []kvstore.KV{cl.Node(0).DB(), cl.Client(nil)} {
+			c := caller{cl.T, Handler(kv, nil)}
+			c.want(204, "PUT /kv/k", "v")
+			for _, level := range []string{"all", "3"} {
+				var writers sync.WaitGroup
+				for range 2 * maxConditionalWrites {
+					writers.Go(func() { c.want(204, "PUT /kv/k?level="+level, "v", "If-Match: *") })
+				}
+				writers.Wait()
+			}
 		}
-		writers.Wait()
 	})
 }

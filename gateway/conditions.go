@@ -2,11 +2,14 @@ package gateway
 
 import (
 	"errors"
+	"hash/crc32"
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/web"
 )
@@ -208,6 +211,9 @@ func (c *call) levelOfAtomicUpdate() (level kvstore.Consistency, ok bool) {
 // maxConditionalWrites limits how often one request loses the race for its key before it reports the conflict.
 const maxConditionalWrites = 64
 
+// maxRetryWait limits how long a request waits for its turn to retry before it reports the conflict.
+const maxRetryWait = 30 * time.Second
+
 // readAndWriteIfUnchanged evaluates the preconditions on the current item, and writes only if that item is still
 // current. Unlike an Update, it is atomic at any level and with any resolver, but concurrent requests race.
 func (c *call) readAndWriteIfUnchanged(value []byte) (kvstore.Version, error) {
@@ -216,6 +222,14 @@ func (c *call) readAndWriteIfUnchanged(value []byte) (kvstore.Version, error) {
 		return kvstore.Version{}, err
 	}
 	for attempt := 1; c.satisfiesIfMatch(it) && c.satisfiesIfNoneMatch(it); attempt++ {
+		if attempt == 2 {
+			// The losers of a race retry one at a time. Otherwise all but one of them would lose again.
+			turn := c.handler.retryTurnOf(c.key)
+			if err := turn.LockWithDeadline(c.ctx, run.Now().Add(maxRetryWait)); err != nil {
+				return kvstore.Version{}, kvstore.NewConflictError(it, kvstore.NotApplied)
+			}
+			defer turn.Unlock()
+		}
 		var condition kvstore.WriteOption = kvstore.IfAbsent
 		if it.Found() {
 			condition = kvstore.IfUnchanged(it.Version)
@@ -228,6 +242,10 @@ func (c *call) readAndWriteIfUnchanged(value []byte) (kvstore.Version, error) {
 		it = conflict.Item
 	}
 	return kvstore.Version{}, c.rejectFailedPrecondition(it)
+}
+
+func (h *handler) retryTurnOf(key string) run.Semaphore {
+	return h.retryTurns[crc32.ChecksumIEEE([]byte(key))%uint32(len(h.retryTurns))]
 }
 
 // rejectFailedPrecondition sets the ETag header to the item's current tag, and returns a 412 error.

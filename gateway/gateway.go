@@ -20,6 +20,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/buffers"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/pause"
 	"example.com/kvstore/internal/room"
@@ -90,6 +91,8 @@ type handler struct {
 	pauses   *pause.Watch
 	watches  watchRegistry
 	counts   requestCounters
+	// retryTurns queues the conditional writes that have lost a race. A key's hash selects its semaphore.
+	retryTurns [64]run.Semaphore
 
 	// conns and serverCtx are nil unless the handler belongs to a Server.
 	conns     *connLimiter
@@ -97,7 +100,7 @@ type handler struct {
 }
 
 func newHandler(kv kvstore.KV, o Options) *handler {
-	return &handler{
+	h := &handler{
 		kv: kv, opts: o, buffered: room.NewBudget(o.MaxBufferedBytes), pauses: pause.NewWatch(),
 		guard: web.Authenticator{
 			Authorizer:         bridge.JudgeOf(kv),
@@ -107,6 +110,10 @@ func newHandler(kv kvstore.KV, o Options) *handler {
 			RequireCertificate: o.RequireCertificate,
 		},
 	}
+	for i := range h.retryTurns {
+		h.retryTurns[i] = run.NewSemaphore(1)
+	}
+	return h
 }
 
 // Handler returns an HTTP handler that serves kv. Counters and sets require kv to implement kvstore.Mergeable, and
