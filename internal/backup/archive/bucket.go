@@ -217,7 +217,7 @@ func (r *BucketClient) get(ctx context.Context, name Name, offset, length int) (
 	r.bytesRead.Add(int64(length))
 	t := bucketRequest{verb: "read", link: &r.downlink, bytes: length, tries: r.maxReadAttempts()}
 	data, err := requestWithRetries(ctx, r, t, func(ctx context.Context) ([]byte, error) {
-		data, err := r.bucket.Get(ctx, name.String(), int64(offset), length)
+		data, err := r.getOnce(ctx, name.String(), int64(offset), length)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, cmp.Or(r.verifyAbsentFromListing(ctx, name.String()), err)
 		}

@@ -157,7 +157,7 @@ func (r *BucketClient) CompactLogSegments(ctx context.Context, segments []*Uploa
 		w.EpochMarkers = appendEpochMarkers(w.EpochMarkers, u.EpochMarkers)
 		w.Clock = max(w.Clock, u.Clock)
 		w.Keep = max(w.Keep, u.Keep)
-		cursors = append(cursors, f.openCursor(u, acceptAllTokens, compactionReadAheadBytes/max(len(segments), SegmentsPerCompaction)))
+		cursors = append(cursors, f.openCursor(u, acceptAllTokens, r.compactionWindowBytes(len(segments))))
 	}
 	if err := mergeCursors(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {
 		return nil, err
@@ -167,9 +167,9 @@ func (r *BucketClient) CompactLogSegments(ctx context.Context, segments []*Uploa
 
 // Delete removes an upload's head object and then its parts.
 func (r *BucketClient) Delete(ctx context.Context, u *Upload) error {
-	err := r.delete(ctx, u.String())
+	err := r.deleteAndPause(ctx, u.String())
 	for i := 0; i < len(u.Parts) && err == nil; i++ {
-		err = r.delete(ctx, u.partName(i).String())
+		err = r.deleteAndPause(ctx, u.partName(i).String())
 	}
 	return err
 }

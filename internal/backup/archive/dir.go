@@ -94,11 +94,19 @@ func writeInPieces(f vfs.File, data []byte, pieceBytes int, pause func()) error 
 
 // Get reads up to length bytes of a file, starting at offset.
 func (d *DirBucket) Get(_ context.Context, name string, offset int64, length int) ([]byte, error) {
+	return d.get(name, offset, length, false)
+}
+
+// get is like Get. If exact is set, it requests the range first, so that the kernel starts no read-ahead of its own.
+func (d *DirBucket) get(name string, offset int64, length int, exact bool) ([]byte, error) {
 	f, err := d.FS.Open(path.Join(d.Path, name))
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
+	if exact && length > 0 {
+		f.ReadAhead(offset, int64(length))
+	}
 	data := make([]byte, length)
 	n, err := f.ReadAt(data, offset)
 	if err != nil && !errors.Is(err, io.EOF) {

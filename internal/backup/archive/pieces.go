@@ -17,6 +17,11 @@ const (
 	// After maxPiecewiseReadTime, the rest of an object is read at once. On a network mount, each piece costs several
 	// round trips.
 	maxPiecewiseReadTime = 100 * time.Millisecond
+
+	// A deletion stalls a disk that discards freed blocks. The pause after it is deletePauseFactor times as long, up
+	// to maxDeletePause.
+	deletePauseFactor = 4
+	maxDeletePause    = 10 * time.Millisecond
 )
 
 func (r *BucketClient) transfersInPieces() bool {
@@ -29,6 +34,35 @@ func (r *BucketClient) putOnce(ctx context.Context, name string, data []byte) er
 		return r.bucket.Put(ctx, name, data)
 	}
 	return r.bucket.(*DirBucket).put(name, data, pieceBytes, func() { _ = run.Pause(ctx, piecePause) })
+}
+
+// getOnce makes one attempt to read a part of an object.
+func (r *BucketClient) getOnce(ctx context.Context, name string, offset int64, length int) ([]byte, error) {
+	if length > pieceBytes || !r.transfersInPieces() {
+		return r.bucket.Get(ctx, name, offset, length)
+	}
+	return r.bucket.(*DirBucket).get(name, offset, length, true)
+}
+
+// compactionWindowBytes returns how much a compaction reads of each input at once. The inputs cover the same tokens, so
+// they all need their next read at about the same time.
+func (r *BucketClient) compactionWindowBytes(inputs int) int {
+	if r.transfersInPieces() {
+		return PageBytes
+	}
+	return compactionReadAheadBytes / max(inputs, SegmentsPerCompaction)
+}
+
+// deleteAndPause deletes an object, and then leaves the disk to the node's callers for a moment.
+func (r *BucketClient) deleteAndPause(ctx context.Context, name string) error {
+	began := run.Now()
+	if err := r.delete(ctx, name); err != nil {
+		return err
+	}
+	if r.transfersInPieces() {
+		_ = run.Pause(ctx, min(deletePauseFactor*run.Since(began), maxDeletePause))
+	}
+	return nil
 }
 
 // hasStored reads an object back, and reports whether it has the given contents.

@@ -32,7 +32,8 @@ const (
 
 	// Compaction is overdue if more than maxWaitingSegments log segments are waiting for it, or more than
 	// maxWaitingSmallSegments small ones. The numbers are limited because a restore needs memory and bucket
-	// requests for each segment.
+	// requests for each segment. The second limit does not apply beside callers who write little, because the usual
+	// bandwidth then shrinks the backlog too, and does not delay them.
 	maxWaitingSegments      = 1280
 	maxWaitingSmallSegments = 128
 )
@@ -91,9 +92,12 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 			traffic := a.housekeepingBytesUsed() - charged
 			charged += traffic
 			a.mu.Lock()
-			isOverdue := waiting+len(a.mu.newSegments) > maxWaitingSegments || small > maxWaitingSmallSegments
+			isOverdue := waiting+len(a.mu.newSegments) > maxWaitingSegments
 			rate := minHousekeepingRate + renewalRate + housekeepingFactor*a.mu.logRate.sustainedBytesPerSecond(run.Now())
 			a.mu.Unlock()
+			if small > maxWaitingSmallSegments && !a.needsShortTransfers() {
+				isOverdue = true
+			}
 			// Skip the bandwidth limit if compaction is overdue. Also skip it if the archive may lack data, because
 			// this same goroutine must upload that data, and can do so only after the current housekeeping job.
 			if isOverdue || m.auditWanted.Load() || !m.behindSince.IsZero() {
