@@ -167,9 +167,11 @@ func (r *BucketClient) CompactLogSegments(ctx context.Context, segments []*Uploa
 
 // Delete removes an upload's head object and then its parts.
 func (r *BucketClient) Delete(ctx context.Context, u *Upload) error {
-	err := r.deleteAndPause(ctx, u.String())
+	// A pause is much shorter than the time that a log segment covers, so that deletions keep up with frequent uploads.
+	maxPause := min(time.Duration(u.Through-u.From)*time.Millisecond/4, maxDeletePause)
+	err := r.deleteAndPause(ctx, u.String(), maxPause)
 	for i := 0; i < len(u.Parts) && err == nil; i++ {
-		err = r.deleteAndPause(ctx, u.partName(i).String())
+		err = r.deleteAndPause(ctx, u.partName(i).String(), maxPause)
 	}
 	return err
 }

@@ -54,13 +54,13 @@ func (r *BucketClient) compactionWindowBytes(inputs int) int {
 }
 
 // deleteAndPause deletes an object, and then leaves the disk to the node's callers for a moment.
-func (r *BucketClient) deleteAndPause(ctx context.Context, name string) error {
+func (r *BucketClient) deleteAndPause(ctx context.Context, name string, maxPause time.Duration) error {
 	began := run.Now()
 	if err := r.delete(ctx, name); err != nil {
 		return err
 	}
 	if r.transfersInPieces() {
-		_ = run.Pause(ctx, min(deletePauseFactor*run.Since(began), maxDeletePause))
+		_ = run.Pause(ctx, min(deletePauseFactor*run.Since(began), maxPause))
 	}
 	return nil
 }

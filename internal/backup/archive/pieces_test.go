@@ -140,15 +140,17 @@ func TestCompactionReadsPageByPageBesideCallers(t *testing.T) {
 func TestDeletionPausesBesideCallers(t *testing.T) {
 	for _, c := range []struct {
 		hasCallers   bool
+		spanMillis   int64
 		takes, pause time.Duration
 	}{
-		{false, time.Millisecond, 0},
-		{true, time.Millisecond, deletePauseFactor * time.Millisecond},
-		{true, time.Second, maxDeletePause},
+		{false, 1000, time.Millisecond, 0},
+		{true, 1000, time.Millisecond, deletePauseFactor * time.Millisecond},
+		{true, 1000, time.Second, maxDeletePause},
+		{true, 12, 3 * time.Millisecond, 3 * time.Millisecond},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l := newLone(t)
-			segment := l.finish(l.begin(LogSegment, 1, 2))
+			segment := l.finish(l.begin(LogSegment, 1, 1+c.spanMillis))
 			dir := l.bucket.(*DirBucket)
 			dir.FS = vfs.Faulty(dir.FS, func(vfs.Op) error {
 				time.Sleep(c.takes)
