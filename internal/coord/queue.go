@@ -248,6 +248,9 @@ func (c *strongCall) runUserFunction(function func() (writes bool)) {
 		// will probably time out, so do not let it block the other calls for long.
 		lease = initialLease
 	}
+	if !c.hasSlowResult() && q.runTime.expectsSlowRunWithoutWrite() {
+		lease = overlapAfter
+	}
 	timer := time.AfterFunc(min(lease, remaining), func() {
 		c.leaveQueue()
 		close(left)

@@ -17,6 +17,11 @@ const reorderAbove = maxBatchTime / 5
 // functions. Without a limit, one very slow function would let the next one block the key for too long.
 const maxSharedLease = 4 * time.Second
 
+// overlapAfter is how long other calls wait for a slow function that is expected to write nothing. Such a call then
+// needs a second ballot, so a wait as long as initialLease would cost more than it saves. Without any wait, a failing
+// origin would get the requests of all waiting calls at once.
+const overlapAfter = initialLease / 4
+
 // Waiting for a slow function only saves the reruns that its write would cause. So functions overlap if more than
 // writeWeight of them write nothing for each one that writes. The limits keep that balance recent.
 const (
@@ -54,6 +59,11 @@ func (r *updateFuncTimeEstimate) hangTimeout() time.Duration {
 	return min(max(2*r.load(), initialLease), maxSharedLease)
 }
 
+// expectsSlowRunWithoutWrite reports whether the key's next Update function will probably be slow and write nothing.
+func (r *updateFuncTimeEstimate) expectsSlowRunWithoutWrite() bool {
+	return r.writeBalance.Load() < 0 && r.load() >= initialLease
+}
+
 // reorderSlowUpdatesLocked sorts a queue of slow Updates so that the calls most likely to succeed run first.
 // Calls whose function has already produced a result go to the front, because any other write would force a rerun.
 // Calls that are close to their deadline go to the back. In arrival order, every call in an overloaded queue would start too
@@ -73,8 +83,7 @@ func (q *strongCallQueue) reorderSlowUpdatesLocked() {
 	needed := run.Now().Add(2 * (q.lastPrepare + took))
 	rank := func(c *strongCall) int {
 		switch {
-		case c.lease > initialLease:
-			// A call's lease is extended only after its Update function returns, so this call already has a result.
+		case c.hasSlowResult():
 			return hasResult
 		case c.runsFunction && c.deadline.Before(needed):
 			return lacksTime
@@ -88,6 +97,10 @@ func (q *strongCallQueue) reorderSlowUpdatesLocked() {
 		return cmp.Compare(rank(a), rank(b))
 	})
 }
+
+// hasSlowResult reports whether the call's Update function has already run, and was slow enough to extend the call's
+// lease or to cost it its turn.
+func (c *strongCall) hasSlowResult() bool { return c.lease > initialLease || c.overrunTime > 0 }
 
 // maxTimeToBlockOtherCalls returns how long the call may keep the other calls of its queue waiting.
 func (c *strongCall) maxTimeToBlockOtherCalls(q *strongCallQueue) time.Duration {

@@ -98,3 +98,57 @@ func TestSimSlowFunctionsThatWriteNothingOverlap(t *testing.T) {
 		}
 	})
 }
+
+// A function that overlaps needs a second ballot. That must not make a key serve fewer calls than if each function
+// waited for the one before, even if the functions are only a little slower than the initial lease.
+func TestSimOverlapDoesNotLowerThroughput(t *testing.T) {
+	const work, timeout, calls = 110 * time.Millisecond, time.Second, 120
+	const interval = work / 3
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		for key, callers := range [][]kvstore.KV{{db(c, 0)}, {db(c, 0), db(c, 1), db(c, 2)}, {c.Client(nil)}} {
+			var served atomic.Int64
+			together(calls, func(i int) {
+				time.Sleep(interval * time.Duration(i))
+				ctx, cancel := context.WithTimeout(ctx, timeout)
+				defer cancel()
+				_, err := callers[i%len(callers)].Update(ctx, fmt.Sprint(key), func(kvstore.Item) ([]byte, error) {
+					time.Sleep(work)
+					return nil, errDeclined
+				})
+				if errors.Is(err, errDeclined) {
+					served.Add(1)
+				}
+			})
+			require.Greater(t, served.Load(), int64((calls*interval+timeout)/work), key)
+		}
+	})
+}
+
+// A function may lose its turn early because those before it wrote nothing. Its result still goes ahead of the calls
+// that have not run yet.
+func TestSimWriterAmongFailingFunctionsKeepsItsPlace(t *testing.T) {
+	const slowWork, work = 300 * time.Millisecond, 40 * time.Millisecond
+	const calls, writer = 100, 20
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		var startedBeforeWrite atomic.Int64
+		together(calls, func(i int) {
+			time.Sleep(time.Duration(i) * time.Millisecond)
+			_, err := db(c, 0).Update(ctx, "k", func(it kvstore.Item) ([]byte, error) {
+				switch {
+				case it.Found():
+					return nil, errDeclined
+				case i == writer:
+					time.Sleep(work)
+					return []byte("page"), nil
+				}
+				startedBeforeWrite.Add(1)
+				time.Sleep(slowWork)
+				return nil, errDeclined
+			})
+			if i == writer {
+				assert.NoError(t, err)
+			}
+		})
+		require.Less(t, startedBeforeWrite.Load(), int64(writer+5))
+	})
+}
