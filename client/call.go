@@ -24,9 +24,6 @@ const (
 	// sweepInterval is how often the client checks for slow calls. The extra nanoseconds keep it from coinciding
 	// with other timers in a simulation.
 	sweepInterval = 5*time.Millisecond + 23*time.Nanosecond
-	// unresponsiveAfter is how much longer the client waits for any reply from a node once a request is overdue.
-	// After that, the client avoids the node.
-	unresponsiveAfter = 200 * time.Millisecond
 )
 
 var errTooManyCalls = fmt.Errorf("%w: the client has %d calls in flight", errs.Overloaded, maxCalls)
@@ -219,8 +216,8 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 	slow := k.sentAt[0] + slowThreshold(max(r.health.meanLatency(), r.peer.RoundTrip()))
 	firstCheck := slow
 	if mutates {
-		// A write is never hedged, so there is nothing to do until its node may count as unresponsive.
-		firstCheck += unresponsiveAfter
+		// A write is never hedged, so there is nothing to do until its node has been silent for a while.
+		firstCheck += probeAfter
 	}
 	k.wakeAt.Store(int64(firstCheck))
 	t.client.sweeper.wake()
@@ -243,8 +240,8 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 			continue
 		}
 		k.wakeAt.Store(int64(now + min(now-slow, unresponsiveAfter/4)))
-		if t.hasKey && op != wire.Update && now-max(slow, monotonicTime(r.health.lastReplyAt.Load())) > unresponsiveAfter {
-			r.health.unresponsive.Store(true)
+		if t.hasKey && op != wire.Update {
+			r.checkSilence(op, now-max(slow, monotonicTime(r.health.lastReplyAt.Load())))
 		}
 		if mutates || k.routes[1] != nil {
 			continue
