@@ -89,6 +89,12 @@ func (s clientHandler) Answer(ctx context.Context, q *wire.Request) wire.Reply {
 	return newReply(it, err)
 }
 
+func (s clientHandler) ReadsBeforeWriting(q *wire.Request) bool {
+	level := cmp.Or(q.Level, coord.Level(s.db.opts.Write))
+	deletesSiblings := q.Delete && !q.Replaces && s.db.KeepsSiblings()
+	return level == coord.Strong || q.IsConditional() || q.KeepTTL || deletesSiblings
+}
+
 func (s clientHandler) Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply {
 	runs := 0
 	it, err := s.db.Update(ctx, q.Key, func(it Item) ([]byte, error) {

@@ -51,3 +51,65 @@ func TestConditionalPutWithShortTimeoutLearnsItsOutcome(t *testing.T) {
 		}
 	})
 }
+
+func TestWriteThatReadsFirstLearnsItsOutcome(t *testing.T) {
+	for name, w := range map[string]struct {
+		configure func(int, *kvstore.Options)
+		write     func(context.Context, kvstore.KV, string) error
+	}{
+		"a put at the default level Strong": {
+			configure: func(_ int, o *kvstore.Options) { o.Write = kvstore.Strong },
+			write:     func(ctx context.Context, kv kvstore.KV, key string) error { return errOf(kv.Put(ctx, key, nil)) },
+		},
+		"a put that keeps the TTL": {
+			write: func(ctx context.Context, kv kvstore.KV, key string) error {
+				return errOf(kv.Put(ctx, key, nil, kvstore.KeepTTL))
+			},
+		},
+		"a delete of siblings": {
+			configure: func(_ int, o *kvstore.Options) { o.Conflicts = kvstore.KeepSiblings },
+			write:     func(ctx context.Context, kv kvstore.KV, key string) error { return kv.Delete(ctx, key) },
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			sim.RunWhenReady(t, &kvtest.Options{Configure: w.configure}, func(t *testing.T, c *kvtest.Cluster) {
+				cl := c.Client(nil)
+				for i := range 8 {
+					put(t, cl, key(i), "v")
+					for _, other := range owners(cl.Ring(), key(i))[1:] {
+						c.Freeze(int(other), 200*time.Millisecond)
+					}
+					short, cancel := context.WithTimeout(ctx, time.Duration(150+3*i)*time.Millisecond)
+					err := w.write(short, cl, key(i))
+					cancel()
+					requireFailure(t, err, kvstore.ErrTimeout, kvstore.NotApplied)
+					time.Sleep(5 * time.Second)
+				}
+			})
+		})
+	}
+}
+
+// A plain put that has been sent has an unknown outcome, so its node gains nothing by giving up before the client.
+func TestPlainPutCanSucceedJustBeforeItsDeadline(t *testing.T) {
+	const puts, left = 8, 4 * time.Millisecond
+	quick := &kvtest.Options{MaxDelay: 300 * time.Microsecond, MaxSync: 300 * time.Microsecond}
+	sim.RunWhenReady(t, quick, func(t *testing.T, c *kvtest.Cluster) {
+		cl := c.Client(nil)
+		succeeded := 0
+		for i := range puts {
+			// The timeouts end at different points between the node's periodic deadline checks.
+			timeout := time.Duration(150+3*i) * time.Millisecond
+			for _, other := range owners(cl.Ring(), key(i))[1:] {
+				c.Freeze(int(other), timeout-left)
+			}
+			short, cancel := context.WithTimeout(ctx, timeout)
+			if _, err := cl.Put(short, key(i), nil); err == nil {
+				succeeded++
+			}
+			cancel()
+			time.Sleep(5 * time.Second)
+		}
+		require.Greater(t, succeeded, puts/2)
+	})
+}

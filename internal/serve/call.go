@@ -109,13 +109,20 @@ func (c *clientCall) needsDeadlineTimer(now time.Time) bool {
 	switch c.q.Op {
 	case wire.Get:
 		return false
-	case wire.Write, wire.Mutate, wire.Scan:
-		// If the timeout is short, the client may give up before the coordinator's next periodic deadline check.
-		// The client would then not learn that its write is safe to retry, or would lose the items scanned so
-		// far.
-		return c.timeLeft(now)/marginDivisor < maxMargin
+	case wire.Write:
+		// A write that reads nothing is sent at once, and then has an unknown outcome anyway. A timer would only
+		// fail it when it is about to succeed.
+		return c.hasShortTimeout(now) && c.server.node.ReadsBeforeWriting(&c.q)
+	case wire.Mutate, wire.Scan:
+		return c.hasShortTimeout(now)
 	}
 	return true
+}
+
+// hasShortTimeout reports whether the client may give up before the coordinator's next periodic deadline check. The
+// client would then not learn that its write is safe to retry, or would lose the items scanned so far.
+func (c *clientCall) hasShortTimeout(now time.Time) bool {
+	return c.timeLeft(now)/marginDivisor < maxMargin
 }
 
 // runInSession calls work in the client's session, if the request has one, and adds the updated session to the

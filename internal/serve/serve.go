@@ -50,6 +50,8 @@ type Node interface {
 	Peek(key string, level coord.Level) (it wire.Item, ok bool)
 	// Answer executes a request that needs only one round trip with the client, such as a Get or a Put.
 	Answer(ctx context.Context, q *wire.Request) wire.Reply
+	// ReadsBeforeWriting reports whether the put, delete or touch q first waits for a read or a Paxos prepare.
+	ReadsBeforeWriting(q *wire.Request) bool
 	// Update executes an update whose function runs in the client.
 	Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply
 	// Watch starts the watch that the client's command describes. The wake callback is called when the watcher may
