@@ -1,9 +1,12 @@
 package gateway
 
 import (
+	"fmt"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
 
 	"example.com/kvstore"
 	"example.com/kvstore/kvtest"
@@ -51,5 +54,30 @@ func TestConcurrentPreconditionsAtAllDoNotConflict(t *testing.T) {
 				writers.Wait()
 			}
 		}
+	})
+}
+
+func TestRetriesOfABusyKeyDoNotDelayOtherKeys(t *testing.T) {
+	const busyWriters, otherKeys = 200, 200
+	kvtest.Run(t, 1, nil, func(cl *kvtest.Cluster) {
+		cl.Settle()
+		c := caller{cl.T, Handler(cl.Node(0).DB(), nil)}
+		race := func(key string, count int) (took time.Duration) {
+			c.want(204, "PUT /kv/"+key, "v")
+			began := time.Now()
+			var writers sync.WaitGroup
+			for range count {
+				writers.Go(func() { c.want(204, "PUT /kv/"+key+"?level=3", "v", "If-Match: *") })
+			}
+			writers.Wait()
+			return time.Since(began)
+		}
+		var races sync.WaitGroup
+		races.Go(func() { race("busy", busyWriters) })
+		time.Sleep(100 * time.Millisecond)
+		for i := range otherKeys {
+			races.Go(func() { assert.Less(t, race(fmt.Sprint(i), 3), 500*time.Millisecond, i) })
+		}
+		races.Wait()
 	})
 }

@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"errors"
-	"hash/crc32"
 	"net/http"
 	"slices"
 	"strings"
@@ -224,11 +223,11 @@ func (c *call) readAndWriteIfUnchanged(value []byte) (kvstore.Version, error) {
 	for attempt := 1; c.satisfiesIfMatch(it) && c.satisfiesIfNoneMatch(it); attempt++ {
 		if attempt == 2 {
 			// The losers of a race retry one at a time. Otherwise all but one of them would lose again.
-			turn := c.handler.retryTurnOf(c.key)
-			if err := turn.LockWithDeadline(c.ctx, run.Now().Add(maxRetryWait)); err != nil {
+			unlock, err := c.handler.retryTurns.Lock(c.ctx, c.key, run.Now().Add(maxRetryWait))
+			if err != nil {
 				return kvstore.Version{}, kvstore.NewConflictError(it, kvstore.NotApplied)
 			}
-			defer turn.Unlock()
+			defer unlock()
 		}
 		var condition kvstore.WriteOption = kvstore.IfAbsent
 		if it.Found() {
@@ -242,10 +241,6 @@ func (c *call) readAndWriteIfUnchanged(value []byte) (kvstore.Version, error) {
 		it = conflict.Item
 	}
 	return kvstore.Version{}, c.rejectFailedPrecondition(it)
-}
-
-func (h *handler) retryTurnOf(key string) run.Semaphore {
-	return h.retryTurns[crc32.ChecksumIEEE([]byte(key))%uint32(len(h.retryTurns))]
 }
 
 // rejectFailedPrecondition sets the ETag header to the item's current tag, and returns a 412 error.

@@ -20,8 +20,8 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/buffers"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/coord/keylock"
 	"example.com/kvstore/internal/pause"
 	"example.com/kvstore/internal/room"
 	"example.com/kvstore/internal/web"
@@ -91,8 +91,8 @@ type handler struct {
 	pauses   *pause.Watch
 	watches  watchRegistry
 	counts   requestCounters
-	// retryTurns queues the conditional writes that have lost a race. A key's hash selects its semaphore.
-	retryTurns [64]run.Semaphore
+	// retryTurns queues the conditional writes that have lost a race.
+	retryTurns keylock.Locks
 
 	// conns and serverCtx are nil unless the handler belongs to a Server.
 	conns     *connLimiter
@@ -100,7 +100,7 @@ type handler struct {
 }
 
 func newHandler(kv kvstore.KV, o Options) *handler {
-	h := &handler{
+	return &handler{
 		kv: kv, opts: o, buffered: room.NewBudget(o.MaxBufferedBytes), pauses: pause.NewWatch(),
 		guard: web.Authenticator{
 			Authorizer:         bridge.JudgeOf(kv),
@@ -110,10 +110,6 @@ func newHandler(kv kvstore.KV, o Options) *handler {
 			RequireCertificate: o.RequireCertificate,
 		},
 	}
-	for i := range h.retryTurns {
-		h.retryTurns[i] = run.NewSemaphore(1)
-	}
-	return h
 }
 
 // Handler returns an HTTP handler that serves kv. Counters and sets require kv to implement kvstore.Mergeable, and
