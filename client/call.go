@@ -221,6 +221,7 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 	}
 	k.wakeAt.Store(int64(firstCheck))
 	t.client.sweeper.wake()
+	var silence silenceCheck
 	for {
 		if ended := t.ctx.Done(); ended == nil {
 			<-k.wake
@@ -241,7 +242,7 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 		}
 		k.wakeAt.Store(int64(now + min(now-slow, unresponsiveAfter/4)))
 		if t.hasKey && op != wire.Update {
-			r.checkSilence(op, now-max(slow, monotonicTime(r.health.lastReplyAt.Load())))
+			silence.check(t, r, op, now-max(slow, monotonicTime(r.health.lastReplyAt.Load())))
 		}
 		if mutates || k.routes[1] != nil {
 			continue

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/wire"
 )
 
@@ -15,32 +16,45 @@ const (
 	probeAfter = unresponsiveAfter / 2
 )
 
-// checkSilence marks the node as unresponsive if it has sent nothing for too long while a request was overdue.
+// A silenceCheck decides whether one overdue request shows that its node is unresponsive.
 //
 // The result of a slow Update function can wait at a healthy node until another function returns, so the node is
 // probed first. Avoiding it would spread the key's Updates over several nodes, whose ballots then compete.
-func (r *route) checkSilence(op wire.Op, silence time.Duration) {
+type silenceCheck struct {
+	probe <-chan replyOrError // nil until the probe has been sent
+	// waitsForKey is set once the probe has succeeded. The request's delay then says nothing about the node.
+	waitsForKey bool
+}
+
+// check marks r's node as unresponsive if it has been silent for too long since the request became overdue.
+func (s *silenceCheck) check(t *task, r *route, op wire.Op, silentFor time.Duration) {
+	select {
+	case answer := <-s.probe:
+		s.waitsForKey = answer.transportErr == nil && answer.Err == nil
+	default:
+	}
+	if s.waitsForKey {
+		return
+	}
 	carriesFunctionResult := op == wire.Next || op == wire.Stop
 	switch {
-	case silence > unresponsiveAfter:
+	case silentFor > unresponsiveAfter:
 		r.health.unresponsive.Store(true)
-	case silence >= probeAfter && carriesFunctionResult:
-		r.sendProbe()
+	case silentFor >= probeAfter && carriesFunctionResult && s.probe == nil:
+		s.probe = t.sendProbe(r)
 	}
 }
 
-// sendProbe asks the node to stop an operation that does not exist, which nodes of all versions answer immediately.
-func (r *route) sendProbe() {
-	q := wire.Request{Op: wire.Stop}
-	// A probe that cannot be sent is treated like one that is not answered.
-	_ = r.peer.Call(uint8(q.Op), run.Now().Add(heartbeatTimeout), nil, q.Append(nil), probeCompletion{r}, 0)
-}
-
-// A probeCompletion records any answer to a probe as a reply from the node.
-type probeCompletion struct{ route *route }
-
-func (p probeCompletion) Complete(_ uint64, _ []byte, err error) {
-	if err == nil {
-		p.route.health.recordReply(monotonicNow())
+// sendProbe reads the task's key through r. Such a read does not wait for Update functions. Unlike a ping, it does
+// wait if the node is cut off from the other owners.
+func (t *task) sendProbe(r *route) <-chan replyOrError {
+	q := wire.Request{Op: wire.Get}
+	q.Key = t.key
+	q.Level = coord.Quorum
+	if t.local {
+		q.Level = coord.LocalQuorum
 	}
+	// A probe that cannot be sent is treated like one that gets no answer.
+	answers, _ := sendAsync(r.peer, &q, run.Now().Add(heartbeatTimeout))
+	return answers
 }

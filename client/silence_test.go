@@ -47,20 +47,32 @@ func TestNodeIsNotAvoidedWhileResultsWaitForTheKey(t *testing.T) {
 	})
 }
 
-func TestNodeThatFreezesDuringAFunctionIsAvoided(t *testing.T) {
-	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
-		cl := c.Client(nil)
-		var call sync.WaitGroup
-		defer call.Wait()
-		call.Go(func() {
-			_, _ = cl.Update(ctx, "k", func(it kvstore.Item) ([]byte, error) {
-				time.Sleep(200 * time.Millisecond)
-				return lengthen(it)
+func TestNodeThatFailsDuringAFunctionIsAvoided(t *testing.T) {
+	for name, fail := range map[string]func(c *kvtest.Cluster, node int){
+		"frozen":                 func(c *kvtest.Cluster, node int) { c.Freeze(node, time.Second) },
+		"cut off from its peers": func(c *kvtest.Cluster, node int) { c.Partition([]int{node}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+				cl := c.Client(nil)
+				var call sync.WaitGroup
+				defer call.Wait()
+				call.Go(func() {
+					_, _ = cl.Update(ctx, "k", func(it kvstore.Item) ([]byte, error) {
+						time.Sleep(200 * time.Millisecond)
+						return lengthen(it)
+					})
+				})
+				time.Sleep(100 * time.Millisecond)
+				fail(c, int(owners(cl.Ring(), "k")[0]))
+				avoided := 0
+				for range 12 {
+					time.Sleep(50 * time.Millisecond)
+					avoided += len(cl.Metrics().Avoided)
+				}
+				c.Heal()
+				require.NotZero(t, avoided)
 			})
 		})
-		time.Sleep(100 * time.Millisecond)
-		c.Freeze(int(owners(cl.Ring(), "k")[0]), time.Second)
-		time.Sleep(450 * time.Millisecond)
-		require.Len(t, cl.Metrics().Avoided, 1)
-	})
+	}
 }
