@@ -11,6 +11,7 @@ import (
 	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord/keylock"
 )
 
@@ -241,6 +242,7 @@ func (c *strongCall) runUserFunction(function func() (writes bool)) {
 	began := run.Now()
 	left := make(chan struct{})
 	q := c.queue
+	q.runTime.roundTripNanos.Store(int64(cluster.LongestRoundTrip(q.batch.targets)))
 	lease := c.maxTimeToBlockOtherCalls(q)
 	remaining := c.deadline.Sub(began)
 	if remaining < q.runTime.load() {
@@ -248,7 +250,7 @@ func (c *strongCall) runUserFunction(function func() (writes bool)) {
 		// will probably time out, so do not let it block the other calls for long.
 		lease = initialLease
 	}
-	if !c.hasSlowResult() && q.runTime.expectsSlowRunWithoutWrite() {
+	if !c.hasSlowResult() && q.runTime.shouldOverlap() {
 		lease = overlapAfter
 	}
 	timer := time.AfterFunc(min(lease, remaining), func() {

@@ -19,22 +19,21 @@ const maxSharedLease = 4 * time.Second
 
 // overlapAfter is how long other calls wait for a slow function that is expected to write nothing. Such a call then
 // needs a second ballot, so a wait as long as initialLease would cost more than it saves. Without any wait, a failing
-// origin would get the requests of all waiting calls at once.
-const overlapAfter = initialLease / 4
+// origin would get the requests of all waiting calls at once. It exceeds maxBatchTime, so that the next function
+// starts with a new lease.
+const overlapAfter = maxBatchTime + time.Millisecond
 
-// Waiting for a slow function only saves the reruns that its write would cause. So functions overlap if more than
-// writeWeight of them write nothing for each one that writes. The limits keep that balance recent.
-const (
-	writeWeight     = 2
-	maxWriteBalance = 2
-	minWriteBalance = -2
-)
+// Waiting for a slow function only saves the reruns that its write would cause. So after a write, this many slow
+// functions may write nothing before later ones overlap.
+const idleRunsAfterWrite = 2
 
 // An updateFuncTimeEstimate estimates how long a key's Update functions take. It rises immediately and decays gradually.
 type updateFuncTimeEstimate struct {
 	nanos atomic.Int64
-	// writeBalance rises with each function that writes, and falls with each slow one that does not.
-	writeBalance atomic.Int32
+	// idleRunsLeft counts down with each slow function that writes nothing. Below zero, functions overlap.
+	idleRunsLeft atomic.Int32
+	// roundTripNanos is the round-trip time to the key's furthest owner, which estimates the cost of a second ballot.
+	roundTripNanos atomic.Int64
 }
 
 func (r *updateFuncTimeEstimate) load() time.Duration { return time.Duration(r.nanos.Load()) }
@@ -42,26 +41,27 @@ func (r *updateFuncTimeEstimate) load() time.Duration { return time.Duration(r.n
 // observe records the run time of a function that has returned, and whether its result is a write.
 func (r *updateFuncTimeEstimate) observe(took time.Duration, writes bool) {
 	r.nanos.Store(int64(max(took, r.load()/2)))
-	switch balance := r.writeBalance.Load(); {
+	switch {
 	case writes:
-		r.writeBalance.Store(min(balance+writeWeight, maxWriteBalance))
+		r.idleRunsLeft.Store(idleRunsAfterWrite)
 	case took >= initialLease:
-		r.writeBalance.Store(max(balance-1, minWriteBalance))
+		r.idleRunsLeft.Store(max(r.idleRunsLeft.Load()-1, -1))
 	}
 }
 
 // hangTimeout returns how long other calls wait for the key's next Update function before they assume that it
 // hangs.
 func (r *updateFuncTimeEstimate) hangTimeout() time.Duration {
-	if r.writeBalance.Load() < 0 {
+	if r.shouldOverlap() {
 		return initialLease
 	}
 	return min(max(2*r.load(), initialLease), maxSharedLease)
 }
 
-// expectsSlowRunWithoutWrite reports whether the key's next Update function will probably be slow and write nothing.
-func (r *updateFuncTimeEstimate) expectsSlowRunWithoutWrite() bool {
-	return r.writeBalance.Load() < 0 && r.load() >= initialLease
+// shouldOverlap reports whether the key's next Update function will probably write nothing, and be slow enough to pay
+// for a second ballot.
+func (r *updateFuncTimeEstimate) shouldOverlap() bool {
+	return r.idleRunsLeft.Load() < 0 && r.load() >= initialLease+time.Duration(r.roundTripNanos.Load())
 }
 
 // reorderSlowUpdatesLocked sorts a queue of slow Updates so that the calls most likely to succeed run first.

@@ -152,3 +152,27 @@ func TestSimWriterAmongFailingFunctionsKeepsItsPlace(t *testing.T) {
 		require.Less(t, startedBeforeWrite.Load(), int64(writer+5))
 	})
 }
+
+// Between distant owners, a second ballot takes longer than such a function, and would make calls miss their deadlines.
+func TestSimFunctionsDoNotOverlapBetweenDistantOwners(t *testing.T) {
+	const work, distance, calls = 110 * time.Millisecond, 75 * time.Millisecond, 100
+	const interval = work / 3
+	o := &kvtest.Options{Distance: func(_, _ int) time.Duration { return distance }}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		kv := c.Client(nil)
+		var served atomic.Int64
+		together(calls, func(i int) {
+			time.Sleep(interval * time.Duration(i))
+			ctx, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+			_, err := kv.Update(ctx, "k", func(kvstore.Item) ([]byte, error) {
+				time.Sleep(work)
+				return nil, errDeclined
+			})
+			if errors.Is(err, errDeclined) {
+				served.Add(1)
+			}
+		})
+		require.GreaterOrEqual(t, served.Load(), int64(calls*interval/(work+2*distance)))
+	})
+}
