@@ -84,7 +84,7 @@ func (j *localErasureJob) awaitArchiveRetention() (time.Duration, error) {
 		if keep, isKnown := e.archiveKeep(); isKnown || e.store.Place().Owned.Len() == 0 {
 			return keep, nil
 		}
-		j.setProgress(0, "the archive to be listed")
+		j.setProgress(0, "the archive to accept an upload and be listed")
 		if err := j.sleepBeforeRecheck(); err != nil {
 			return 0, err
 		}

@@ -72,12 +72,13 @@ func (a *Archiver) lastAuditResult() auditResult {
 }
 
 // LongestRetention returns the longest retention period that applies to any data in the archive. It exceeds Keep
-// after Keep was lowered. isKnown is false until the node has read the bucket.
+// after Keep was lowered. isKnown is false until the node has read the bucket, unless the bucket has refused all of
+// the node's uploads, and so holds none of its data.
 func (a *Archiver) LongestRetention() (keep time.Duration, isKnown bool) {
 	if inBucket := a.retentionInBucket.Load(); inBucket != nil {
 		return max(a.Keep, *inBucket), true
 	}
-	return a.Keep, false
+	return a.Keep, !a.LocalState.get().Stored && a.lastErrorOfStage(stageSend) != nil
 }
 
 // IsCaughtUp reports whether the archive contains everything that it needs from this node, up to the node's last

@@ -396,3 +396,23 @@ func TestSimCompactReportsWhatEarlierRunsLeft(t *testing.T) {
 		require.Contains(c.T, result.String(), oldTables)
 	})
 }
+
+// A bucket that has never accepted an upload holds nothing of the node, and must not keep its data from being erased.
+func TestSimCompactWithABucketThatNeverWorked(t *testing.T) {
+	bucket := &kvtest.Bucket{}
+	bucket.SetFaults(kvtest.BucketFaults{Away: true})
+	o := &kvtest.Options{Nodes: 1, Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) {
+		o.Archive = &kvstore.Archive{Bucket: bucket, Unencrypted: true, Keep: time.Hour}
+	}}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		defer bucket.SetFaults(kvtest.BucketFaults{})
+		c.Ready()
+		db := c.Node(0).DB()
+		_, err := db.Put(ctx, "k", []byte("v"))
+		require.NoError(c.T, err)
+		require.NoError(c.T, db.Delete(ctx, "k"))
+		result, err := db.Compact(ctx, nil)
+		require.NoError(c.T, err)
+		require.Equal(c.T, time.Hour, result.ArchiveKeep)
+	})
+}
