@@ -2,15 +2,17 @@ package main
 
 import (
 	"context"
-	"slices"
 	"strings"
 
 	"example.com/kvstore"
 	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
 )
 
-// lockCheckBatchSize is the number of values that a lockFinder reads at once. It is small because they may be large.
-const lockCheckBatchSize = 64
+// A lockFinder first reads few values at once, because they may be large. Its batches then grow to save round trips.
+const (
+	minLockCheckBatch = 64
+	maxLockCheckBatch = 512
+)
 
 // A lockFinder stops reading at either limit. Values such as sessions look like locks until they are read, and reading
 // them all would take much longer than deleting them.
@@ -39,11 +41,10 @@ func (f *lockFinder) add(it kvstore.Item) {
 }
 
 func (f *lockFinder) readCandidates(ctx context.Context) {
-	for keys := range slices.Chunk(f.candidates, lockCheckBatchSize) {
-		if f.readKeys >= maxLockCheckKeys || f.readBytes >= maxLockCheckBytes {
-			f.unchecked += len(keys)
-			continue
-		}
+	for len(f.candidates) > 0 && f.readKeys < maxLockCheckKeys && f.readBytes < maxLockCheckBytes {
+		size := min(max(f.readKeys, minLockCheckBatch), maxLockCheckBatch, maxLockCheckKeys-f.readKeys, len(f.candidates))
+		keys := f.candidates[:size]
+		f.candidates = f.candidates[size:]
 		f.readKeys += len(keys)
 		// A failed read costs only the warning, and must not stop the delete.
 		items, _ := f.kv.GetMany(ctx, keys, f.level)
@@ -54,6 +55,7 @@ func (f *lockFinder) readCandidates(ctx context.Context) {
 			}
 		}
 	}
+	f.unchecked += len(f.candidates)
 	f.candidates = nil
 }
 

@@ -16,10 +16,12 @@ type uniformStore struct {
 	kvstore.KV
 	value []byte
 	reads int
+	calls int
 }
 
 func (s *uniformStore) GetMany(_ context.Context, keys []string, _ ...kvstore.GetOption) (items []kvstore.Item, _ error) {
 	s.reads += len(keys)
+	s.calls++
 	for _, key := range keys {
 		items = append(items, kvstore.Item{Key: key, Value: s.value})
 	}
@@ -36,6 +38,7 @@ func TestSearchForLocksIsLimited(t *testing.T) {
 			finder.readCandidates(t.Context())
 		}
 		require.Equal(t, wantReads, store.reads)
+		require.Less(t, store.calls, 2*batches, "each call takes a round trip")
 		var notes strings.Builder
 		finder.warn(&output{stderr: &notes})
 		require.Contains(t, notes.String(), fmt.Sprintf("skipped %d keys", batches*deleteBatchKeys-wantReads))

@@ -5,11 +5,15 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/cmd/kvctl/internal/records"
 	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
 )
+
+// evictionCheckInterval spaces the checks for evictions during an export, because each takes a round trip.
+const evictionCheckInterval = time.Second
 
 // A redisExporter copies keys to Redis in batches.
 type redisExporter struct {
@@ -64,6 +68,7 @@ func (e *redisExporter) summary() string {
 
 // copyItems copies all items. If the scan reports data loss, it copies the remaining keys before it fails.
 func (e *redisExporter) copyItems(ctx context.Context, items iter.Seq2[kvstore.Item, error]) (failed error) {
+	checkedAt := time.Now()
 	for it, err := range items {
 		if err != nil {
 			failed = err
@@ -76,8 +81,25 @@ func (e *redisExporter) copyItems(ctx context.Context, items iter.Seq2[kvstore.I
 		if err := e.flush(ctx); err != nil {
 			return err
 		}
+		if time.Since(checkedAt) < evictionCheckInterval {
+			continue
+		}
+		if err := e.checkEvictions(ctx); err != nil {
+			return err
+		}
+		checkedAt = time.Now()
 	}
-	return cmp.Or(failed, e.flush(ctx))
+	if err := e.flush(ctx); err != nil {
+		return cmp.Or(failed, err)
+	}
+	return cmp.Or(failed, e.checkEvictions(ctx))
+}
+
+func (e *redisExporter) checkEvictions(ctx context.Context) error {
+	if e.dryRun {
+		return nil
+	}
+	return e.target.CheckEvictions(ctx)
 }
 
 func (e *redisExporter) add(it kvstore.Item) {
@@ -116,10 +138,7 @@ func (e *redisExporter) flush(ctx context.Context) (err error) {
 	e.batch = nil
 	e.pendingBytes = 0
 	e.out.printProgress("%s so far", e.summary())
-	if e.dryRun {
-		return nil
-	}
-	return e.target.CheckEvictions(ctx)
+	return nil
 }
 
 func (e *redisExporter) refuse(r *records.Refusal) {

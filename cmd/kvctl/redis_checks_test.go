@@ -68,6 +68,25 @@ func TestRedisEvictionFailsAnExport(t *testing.T) {
 	})
 }
 
+func TestRedisExportDoesNotCheckEvictionsAfterEachBatch(t *testing.T) {
+	const batches = 30
+	forRedisAndValkey(t, func(t *testing.T, to *redis.Client, db *kvstore.DB) {
+		for i := range batches {
+			_, err := db.Put(t.Context(), fmt.Sprint(i), make([]byte, batchBytes))
+			require.NoError(t, err)
+		}
+		redisDo(t, to, "config", "resetstat")
+		began := time.Now()
+		runTransfer(t, db, 0, "export", redisURL(to))
+		intervals := int(time.Since(began) / evictionCheckInterval)
+		_, stats, _ := strings.Cut(to.Info(t.Context(), "commandstats").Val(), "cmdstat_info:calls=")
+		var calls int
+		_, err := fmt.Sscanf(stats, "%d", &calls)
+		require.NoError(t, err)
+		require.Less(t, calls-intervals, batches/2)
+	})
+}
+
 func TestRedisImportFromAReplica(t *testing.T) {
 	forRedisAndValkey(t, func(t *testing.T, replica *redis.Client, db *kvstore.DB) {
 		awaitLink := func(state string) {
