@@ -42,10 +42,9 @@ func (c *Cluster) IsStrandedWithoutMajority() bool {
 }
 
 // isDeparting reports whether this node has handed over its data and is waiting to be removed from the cluster.
-func (c *Cluster) isDeparting() bool {
-	v := c.View()
-	return v != nil && v.Self >= 0 && v.Departing(int(v.Self))
-}
+func (c *Cluster) isDeparting() bool { return c.View().isSelfDeparting() }
+
+func (v *View) isSelfDeparting() bool { return v != nil && v.Self >= 0 && v.Departing(int(v.Self)) }
 
 // IsOutOfCluster reports whether this node has left the cluster, is about to, or cannot take part in it.
 func (c *Cluster) IsOutOfCluster() bool { return c.isDeparting() || c.members.fatal.Load() != nil }
@@ -60,17 +59,25 @@ func (m *membership) isCurrentMember() bool {
 
 // ViewIfReady returns the view in which to coordinate a new call, or an error if the node is not ready.
 func (c *Cluster) ViewIfReady() (*View, error) {
-	if c.Ready() {
-		return c.View(), nil
+	if !c.Ready() {
+		return nil, c.NotReadyError()
 	}
-	return nil, c.NotReadyError()
+	v := c.View()
+	if v.Self < 0 {
+		// The view that removes this node is published just before the node stops being ready.
+		return nil, errJustRemoved
+	}
+	return v, nil
 }
+
+var errJustRemoved = fmt.Errorf("%w: this node has just been removed from the cluster", errs.NotReady)
 
 // ViewIfReadyOrLeaving is like ViewIfReady, but also succeeds while this node is leaving the cluster. Calls in
 // progress may already have written data, so they are allowed to finish before the node is removed.
 func (c *Cluster) ViewIfReadyOrLeaving() (*View, error) {
-	if c.isDeparting() && c.IsDataDirConfirmedCurrent() && c.members.fatal.Load() == nil {
-		return c.View(), nil
+	v := c.View()
+	if v.isSelfDeparting() && c.IsDataDirConfirmedCurrent() && c.members.fatal.Load() == nil {
+		return v, nil
 	}
 	return c.ViewIfReady()
 }
