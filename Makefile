@@ -48,7 +48,7 @@ elsewhere:
 
 # Runs the packages' micro-benchmarks. Comparisons with other stores are in bench/.
 bench:
-	go test -run '^$$' -bench . -benchmem ./...
+	go test -tags=system -run '^$$' -bench . -benchmem ./...
 
 # Benchmarks the engine against Pebble and replaces bench/engine/results. It takes under an hour on two idle cores.
 # With custom flags, results are only printed unless -out is given: ENGINE=-quick takes a minute, ENGINE=-long takes
@@ -74,7 +74,7 @@ torture:
 	KVSTORE_TORTURE=1 go test -v -tags=invariants -count=1 -timeout 24h ./...
 
 cover:
-	go test -coverpkg=./... -coverprofile=cover.out ./...
+	go test -tags=system -coverpkg=./... -coverprofile=cover.out ./...
 	go tool cover -func=cover.out | tail -n 1
 
 ci:
@@ -85,4 +85,4 @@ ci:
 .PHONY: soak
 soak: SOAK ?= 2h
 soak:
-	go test -count=1 -timeout 0 -v -run 'TestSoak$$' ./internal/test/soak -soak $(SOAK)
+	go test -tags=system -count=1 -timeout 0 -v -run 'TestSoak$$' ./internal/test/soak -soak $(SOAK)

@@ -25,6 +25,9 @@ if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
 	export GOFLAGS
 fi
 
+# The system tag adds the whole-system tests, also for "go list" and the analysers. It recompiles no library code.
+[[ $GOFLAGS == *-tags=system* ]] || GOFLAGS+=' -tags=system'
+
 # With -trimpath, each nested module recompiles the store under its own version of the path. The race and replayable
 # builds share nothing with other steps, so they disable -trimpath and compile the store only once.
 in_place=-trimpath=false
@@ -69,9 +72,9 @@ longest_first() {
 	awk '$0 == "./lsm" {print; next} {rest = rest $0 "\n"} END {printf "%s", rest}'
 }
 
-# tagged lists the packages whose set of files depends on the invariants or replayable build tag.
+# tagged lists the packages whose set of files depends on the invariants or replayable build tag, given the system tag.
 tagged() {
-	packages_with '^//go:build .*(invariants|replayable)' "$tags" ./...
+	packages_with '^//go:build ([^|]*invariants|.*replayable)' "$tags" ./...
 }
 
 # on_all_cores calls the function $1 once per input line, with the line's words as arguments. It runs one call per

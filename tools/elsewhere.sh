@@ -42,7 +42,7 @@ start_wine() {
 # older_removal prints a build overlay that makes os.RemoveAll use its fallback for older Windows in all tests. Wine 8
 # lacks the newer deletion API, so every test that uses t.TempDir would fail.
 older_removal() {
-	go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.Name}} {{.Dir}}{{end}}' "${packages[@]}" | while read -r name dir; do
+	go list -tags=system -f '{{if or .TestGoFiles .XTestGoFiles}}{{.Name}} {{.Dir}}{{end}}' "${packages[@]}" | while read -r name dir; do
 		cat >"$work/$name.go" <<-EOF
 			package $name
 
@@ -93,7 +93,7 @@ run_tests() {
 		flags=(-exec "$wine" -overlay "$work/overlay.json" -ldflags='-w -checklinkname=0')
 	fi
 	read -ra more <<<"${ELSEWHERE_FLAGS-}"
-	go test -json -trimpath -vet=off -count=1 -timeout 2h "${flags[@]}" "${more[@]}" "${packages[@]}" | report
+	go test -tags=system -json -trimpath -vet=off -count=1 -timeout 2h "${flags[@]}" "${more[@]}" "${packages[@]}" | report
 }
 
 # isolate runs as root in new namespaces whose only network is loopback. For arm64 it registers qemu with binfmt_misc,

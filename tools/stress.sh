@@ -20,6 +20,12 @@ cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 : "${PKG:=}" "${BASE:=}" "${COUNT:=100}" "${RUN:=}" "${JOBS:=$((2 * cores))}" "${BUSY:=$cores}"
 : "${TIMEOUT:=30m}" "${STRESS_DIR:=stress}"
 
+# A -tags flag replaces the one in GOFLAGS, so the tag of the whole-system tests is added to the user's tags.
+tags=-tags=system
+if [[ $(go env GOFLAGS) =~ -tags=([[:alnum:]_.,]+) ]]; then
+	tags+=,${BASH_REMATCH[1]}
+fi
+
 refuse() {
 	echo "stress: $*" >&2
 	exit 2
@@ -62,7 +68,7 @@ named_directories() {
 
 has_tests() {
 	compgen -G "$1/*_test.go" >/dev/null || return 1
-	[[ $(go list -C "$1" -e -f '{{.Error}}') != *'build constraints exclude all'* ]]
+	[[ $(go list -C "$1" "$tags" -e -f '{{.Error}}') != *'build constraints exclude all'* ]]
 }
 
 # name_of prints the name under which the files for the package $1 are stored.
@@ -78,7 +84,7 @@ run_once() {
 	local name log seed=$((RANDOM << 15 | RANDOM)) threads=$((2 << $2 % 3))
 	name=$(name_of "$1")
 	log=$work/$name-$2-$seed.log
-	echo "GOMAXPROCS=$threads go test -C $1 -count=1 -shuffle=$seed${RUN:+ -run '$RUN'}" >"$log"
+	echo "GOMAXPROCS=$threads go test -C $1 $tags -count=1 -shuffle=$seed${RUN:+ -run '$RUN'}" >"$log"
 	if ! (cd "$1" && GOMAXPROCS=$threads exec "$work/$name.test" -test.paniconexit0 -test.shuffle="$seed" \
 		-test.timeout="$TIMEOUT" ${RUN:+"-test.run=$RUN"}) >>"$log" 2>&1; then
 		mkdir -p "$STRESS_DIR"
@@ -111,7 +117,7 @@ for dir in $directories; do
 	has_tests "$dir" || continue
 	echo "building $dir"
 	binary=$work/$(name_of "$dir").test
-	go test -C "$dir" -c -vet=off -ldflags=-w -o "$binary"
+	go test -C "$dir" "$tags" -c -vet=off -ldflags=-w -o "$binary"
 	[[ -e $binary ]] || continue # Build constraints exclude all of its tests.
 	if [[ -z $RUN || $(cd "$dir" && "$binary" -test.list="${RUN%%/*}") =~ Test|Fuzz|Example ]]; then
 		packages+=("$dir")
@@ -127,7 +133,7 @@ echo "packages: ${#packages[@]}, runs of each: $COUNT, at a time: $JOBS"
 for ((i = 0; i < BUSY; i++)); do
 	keep_busy >/dev/null 2>&1 &
 done
-export work RUN TIMEOUT STRESS_DIR
+export work tags RUN TIMEOUT STRESS_DIR
 export -f run_once name_of
 for ((run = 1; run <= COUNT; run++)); do
 	printf "%s $run\n" "${packages[@]}"

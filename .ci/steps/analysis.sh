@@ -33,7 +33,7 @@ step_staticcheck() {
 	bin=$(mktemp -d)
 	trap "rm -rf '$bin'" EXIT
 	show go build -C tools -o "$bin/staticcheck" honnef.co/go/tools/cmd/staticcheck
-	show "$bin/staticcheck" ./...
+	show "$bin/staticcheck" -tags=system ./...
 	show "$bin/staticcheck" "$tags,replayable" $(tagged)
 	for module in $(modules); do
 		if has_packages "$module"; then

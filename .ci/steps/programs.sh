@@ -78,7 +78,7 @@ step_deploy() {
 	# The tests mostly wait, so many run in parallel. KVSTORE_TORTURE adds the remaining scenarios for the shop example.
 	# Pods have real-time deadlines and request CPU, so this step gets priority over concurrent steps.
 	show $sudo nice -n -10 env PATH="$tools/bin:$PATH:/usr/sbin:/sbin" KVSTORE_DEPLOY=1 KVSTORE_TORTURE="${KVSTORE_TORTURE-}" \
-		go test ${KVSTORE_TORTURE:+-v} -vet=off -count=1 -parallel 10 -timeout 30m ./deploy/test
+		go test -tags=system ${KVSTORE_TORTURE:+-v} -vet=off -count=1 -parallel 10 -timeout 30m ./deploy/test
 }
 
 # step_power simulates power cuts on ext4, XFS and btrfs. It needs root, /dev/fuse and loop devices. A test that lacks

@@ -1,3 +1,5 @@
+//go:build system || invariants
+
 // Package test runs the commands in deploy/README.md and docs/deploy.md, and the deployment, check and rehearsal
 // procedures in docs/production.md and docs/backup.md. It starts nodes from the files in deploy, and fakes Docker,
 // systemd, ssh and S3. For Kubernetes it runs the real control plane and kubectl, and fakes only the kubelets,

@@ -108,7 +108,8 @@ func (p listedPackage) isDependencyRebuiltForTest() bool {
 // list returns the packages and their dependencies, each after those that it imports.
 func (c *checker) list(goos, goarch string) ([]listedPackage, error) {
 	var stdout, stderr bytes.Buffer
-	cmd := exec.Command("go", "list", "-deps", "-test", "-json=ImportPath,Dir,GoFiles,ImportMap,Standard,ForTest", "./...")
+	cmd := exec.Command("go", "list", "-tags=system", "-deps", "-test",
+		"-json=ImportPath,Dir,GoFiles,ImportMap,Standard,ForTest", "./...")
 	cmd.Dir = c.dir
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr

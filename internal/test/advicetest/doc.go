@@ -1,3 +1,5 @@
+//go:build system || invariants
+
 // Package advicetest has no code of its own. Its tests bring simulated clusters into bad states, and follow the advice
 // that kvctl would print.
 //

@@ -1,3 +1,5 @@
+//go:build system || invariants
+
 // Package everyday runs the usage patterns of ordinary services on a healthy cluster, in simulated time.
 // The other simulations accept a failed or slow call as long as the history is consistent. Here no call may
 // fail, and each pattern has a budget for its latency, messages and disk writes.

@@ -1,3 +1,5 @@
+//go:build system || invariants
+
 // Package nodetest holds the tests of whole nodes and clusters that span several parts of a node. They use
 // the public API, and package probe to look inside.
 //

@@ -1,3 +1,5 @@
+//go:build system || invariants
+
 // Package power tests nodes on real file systems: ext4, XFS and btrfs. It simulates power loss at random disk
 // requests, and requires that the nodes reopen with every acknowledged write. Other tests simulate power loss with
 // vfs.Mem, which only models what we believe a kernel does.

@@ -1,4 +1,4 @@
-//go:build replayable
+//go:build (system || invariants) && replayable
 
 package simulation
 

@@ -1,3 +1,5 @@
+//go:build system || invariants
+
 // Package soak runs three nodes with default options and an archive for hours of real time, each in its own
 // process. The call rate and the amount of live data are constant, so anything that still grows in the second half
 // of the run is a leak.

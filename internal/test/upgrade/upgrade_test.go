@@ -1,4 +1,4 @@
-//go:build unix
+//go:build (system || invariants) && unix
 
 // Package upgrade holds the present version to what users of the released ones were
 // promised: their programs build, their directories open whole, and nodes of both

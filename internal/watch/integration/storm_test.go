@@ -1,3 +1,5 @@
+//go:build system || invariants
+
 package integration_test
 
 import (
@@ -22,7 +24,7 @@ import (
 // TestStorms runs the proof check while two nodes join and one leaves in storms. In every fourth
 // seed two owners are of the previous version, and know no links.
 //
-//	go test ./internal/watch/integration -run TestStorms -seeds 300
+//	go test -tags=system ./internal/watch/integration -run TestStorms -seeds 300
 func TestStorms(t *testing.T) {
 	seen := map[string]int{}
 	kvtest.Seeds(t, effort.ChooseByLevel(2, 20, 40), func(t *testing.T, seed uint64) {
