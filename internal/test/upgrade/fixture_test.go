@@ -56,7 +56,9 @@ func TestFixtures(t *testing.T) {
 		kvtest.Run(t, 1, fixtureOptions(200), writeFixture)
 	}
 	fixtures, _ := filepath.Glob("testdata/*.zip")
-	for _, name := range []string{"0.2.0.zip", "0.3.0.zip", "0.4.0.zip", "0.5.0.zip", "0.6.0.zip", "0.7.0.zip", "format3.zip", "format4.zip"} {
+	for _, name := range []string{
+		"0.2.0.zip", "0.3.0.zip", "0.4.0.zip", "0.5.0.zip", "0.6.0.zip", "0.7.0.zip", "0.8.0.zip", "format3.zip", "format4.zip",
+	} {
 		require.Contains(t, fixtures, filepath.Join("testdata", name))
 	}
 	for _, name := range fixtures {
