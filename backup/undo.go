@@ -15,6 +15,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
 )
 
 // undoConcurrency is the number of keys that are reverted concurrently.
@@ -44,8 +45,8 @@ type Undone struct {
 // Undo reverts the writes made to a kvstore.Group or kvstore.Prefix in the period (since, until], while the cluster
 // keeps running. Each key is reverted with a new conditional write, which replaces a counter, set or map as a whole.
 // Keys whose value or expiry changed after until are skipped, as are keys that had conflicting values. A key that
-// was only renewed is skipped if its earlier expiry has passed. Keys that already have their earlier value are omitted
-// from the result.
+// only got a later expiry is skipped if its earlier one has passed; see [Keys]. Keys that already have their earlier
+// value are omitted from the result.
 //
 // A Prefix does not select a [kvstore.Group] by its name. If a group's name begins with the prefix, the group's
 // changed keys are reported as skipped. Use [Archive.UndoKeys] to revert them.
@@ -98,7 +99,7 @@ func (u *undoOperation) run(ctx context.Context) ([]Undone, error) {
 	switch {
 	case ctx == nil || u.kv == nil:
 		return nil, errs.Invalidf("Undo needs a context and the cluster")
-	case u.keys == Keys{}:
+	case u.keys.Prefix == "" && u.keys.Group == nil && u.keys.GroupPrefix == "":
 		return nil, errs.Invalidf("an undo needs {a Group or a Prefix|--group or a --prefix} that is not empty, " +
 			"so that locks and other data stay as they are")
 	case u.keys.GroupPrefix != "" && (u.keys.Group != nil || u.keys.Prefix != ""):
@@ -262,7 +263,7 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 	}
 	onlyRenewed := false
 	if hasExpired(before) {
-		onlyRenewed = before.Found() && after.Found() && bytes.Equal(before.Value, after.Value)
+		onlyRenewed = before.Found() && after.Found() && !after.Expires.IsZero() && bytes.Equal(before.Value, after.Value)
 		before = kvstore.Item{}
 	}
 	var condition kvstore.WriteOption = kvstore.IfAbsent
@@ -286,8 +287,8 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 		return "", "", nil
 	case !unchanged:
 		return Skipped, changedSince, nil
-	case onlyRenewed:
-		return Skipped, "it was only renewed, and its earlier expiry would delete it", nil
+	case onlyRenewed && !u.keys.IncludeRenewed:
+		return Skipped, wording.Of("it was only renewed, and its earlier expiry would delete it; {Keys.IncludeRenewed|--include-renewed} does that"), nil
 	case countConflictingSiblings(before) > 0:
 		return Skipped, "it had several values", nil
 	case u.dryRun:

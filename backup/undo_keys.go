@@ -9,15 +9,18 @@ import (
 	"example.com/kvstore/internal/base/group"
 )
 
-// Keys selects the keys that [Archive.UndoKeys] reverts. At least one field must be set.
+// Keys selects the keys that [Archive.UndoKeys] reverts. It needs a Prefix, a Group or a GroupPrefix.
 type Keys struct {
 	// Prefix selects the keys that begin with this string. If Group is set, Prefix is matched against the names
 	// within that group.
 	Prefix string
 	// Group selects the keys of one group. It is a pointer because the empty string is a valid group.
 	Group *kvstore.Group
-	// GroupPrefix selects all groups whose names begin with it. It cannot be combined with the other fields.
+	// GroupPrefix selects all groups whose names begin with it. It cannot be combined with Prefix or Group.
 	GroupPrefix string
+	// IncludeRenewed also deletes the keys that only got a later expiry, if their earlier expiry has passed. That
+	// reverts a TTL that was raised by mistake, but also ends the sessions that users renewed in the period.
+	IncludeRenewed bool
 }
 
 // keysFromScanOption returns the key selection for a kvstore.Group or kvstore.Prefix option. For any other option it returns

@@ -213,3 +213,40 @@ func TestUndoKeepsARenewedSession(t *testing.T) {
 		}
 	})
 }
+
+func TestUndoRevertsALostOrRaisedExpiry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		must := require.New(t)
+		bucket := new(kvtest.Bucket)
+		db, err := kvstore.Open("", &kvstore.Options{Archive: &kvstore.Archive{Bucket: bucket, Unencrypted: true}})
+		must.NoError(err)
+		defer db.Close()
+		put := func(key string, opts ...kvstore.PutOption) {
+			_, err := db.Put(ctx, key, []byte("token"), opts...)
+			must.NoError(err)
+		}
+		put("t/lost", kvstore.TTL(time.Minute))
+		put("t/raised", kvstore.TTL(time.Minute))
+		time.Sleep(time.Second)
+		since := time.Now()
+		time.Sleep(time.Second)
+		put("t/lost")
+		put("t/raised", kvstore.TTL(365*24*time.Hour))
+		time.Sleep(time.Second)
+		until := time.Now()
+		time.Sleep(time.Minute)
+
+		a, err := backup.Open(ctx, bucket, nil)
+		must.NoError(err)
+		_, err = a.UndoKeys(ctx, db, since, until, backup.Keys{IncludeRenewed: true})
+		must.ErrorIs(err, kvstore.ErrInvalid)
+		for _, key := range []string{"t/lost", "t/raised"} {
+			done, err := a.UndoKeys(ctx, db, since, until, backup.Keys{Prefix: "t/", IncludeRenewed: key == "t/raised"})
+			must.NoError(err)
+			must.Contains(done, backup.Undone{Key: key, Action: backup.Deleted})
+			_, err = db.Get(ctx, key)
+			must.ErrorIs(err, kvstore.ErrNotFound)
+		}
+	})
+}

@@ -42,6 +42,7 @@ a later period in each run, so a second run could revert the first.`,
 		"when the bad writes began, such as 2026-01-02T09:00:00Z, or how long ago")
 	f.Var(newFlagWithParser(&until, "time", parseTimeOrAge), "until", "when they ended; 0s is now")
 	selected := addSelectionFlags(cmd)
+	renewed := f.Bool("include-renewed", false, "also delete keys that only got a later expiry, if the earlier one has passed")
 	dry := f.Bool("dry-run", false, "only list what it would do")
 	access.addFlags(f)
 	return withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, _ []string) (err error) {
@@ -78,7 +79,7 @@ a later period in each run, so a second run could revert the first.`,
 		if *dry {
 			undo = opened.PlanUndoKeys
 		}
-		keys := backup.Keys{Prefix: selected.prefix, GroupPrefix: string(selected.groupPrefix.Group)}
+		keys := backup.Keys{Prefix: selected.prefix, GroupPrefix: string(selected.groupPrefix.Group), IncludeRenewed: *renewed}
 		if selected.group.given {
 			keys.Group = &selected.group.Group
 		}
