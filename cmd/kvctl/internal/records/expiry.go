@@ -40,6 +40,9 @@ var ambiguousExpiryFields = []expiryField{
 	{"expiration_date", 0}, {"expiry_date", 0}, {"expire_date", 0}, {"expires_on", 0}, {"valid_until", 0}, {"exp", 0},
 }
 
+// vagueExpiryNames do not say whether they hold a lifetime or a date, such as 1229 for December 2029.
+var vagueExpiryNames = []string{"expiration", "expiry", "expire"}
+
 var wordSeparators = strings.NewReplacer("_", "", "-", "")
 
 // expiryFieldNames maps a name without separators, such as "expiresat", to its spelling in expiryFields,
@@ -60,6 +63,9 @@ func expiryFieldForName(name string) string { return expiryFieldNames[wordSepara
 func isThirdPartyExpiryField(field string) bool {
 	return field != "expires" && field != "ttl" && expiryFieldForName(field) != ""
 }
+
+// namesColumns reports whether the user has chosen the field of the key or of the value.
+func (o *Options) namesColumns() bool { return o.KeyField != "" || o.ValueField != "" }
 
 // namesExpiryField reports whether the user has chosen the field that holds the expiry.
 func (o *Options) namesExpiryField() bool {
@@ -125,7 +131,7 @@ func (o *Options) recognizesExpiryField(field string) bool {
 	case o.ExpiryField != "":
 		// With "none", setExpiry drops these fields, and the user needs no warning about that.
 		return true
-	case o.KeyField == "" && o.ValueField == "", !isThirdPartyExpiryField(field):
+	case !o.namesColumns(), !isThirdPartyExpiryField(field):
 		return true
 	}
 	// A user who names the columns imports an application's table, whose other columns may mean anything. Strict
@@ -160,7 +166,10 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 			text += "Z"
 		}
 		expires, ttl, err := field.parse(text)
+		isVague := !isNamed && r.options.namesColumns() && slices.Contains(vagueExpiryNames, field.name)
 		switch {
+		case isVague && isSmallNumber(text):
+			return fmt.Errorf("the field %q may hold a date or seconds; name it with --expiry-field for seconds, or give --expiry-field none", field.name)
 		case err != nil && isNamed && field.unit != 0:
 			return fmt.Errorf("the expiry is %.40q; use a time such as 2030-01-31T12:00:00Z, a Unix time, or a duration such as 90m", text)
 		case err != nil && isNamed, err != nil && !isThirdPartyExpiryField(field.name):
@@ -186,6 +195,12 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 		rec.TTL = ttl
 	}
 	return nil
+}
+
+// isSmallNumber reports whether text is a number that is too small for a Unix time.
+func isSmallNumber(text string) bool {
+	n, err := strconv.ParseFloat(text, 64)
+	return err == nil && n <= maxLifetime.Seconds()
 }
 
 // parse returns the point in time or the lifetime that text states.

@@ -47,6 +47,14 @@ func TestExpiryField(t *testing.T) {
 		{flag: "valid_until", field: "valid_until", value: "soon", failure: `"soon"`},
 		{flag: "id", field: "ends", value: "90", failure: "the field of the key"},
 		{field: "expires_at", value: "1700000000", year: 2023},
+		{field: "expires_in", value: "90", ttl: 90 * time.Second},
+		{field: "expiry", value: "2090-06-30T00:00:00Z", year: 2090},
+		{field: "expiry", value: "1700000000", year: 2023},
+		{field: "expiry", value: "1229", failure: "--expiry-field"},
+		{field: "Expiration", value: "20291231", failure: "--expiry-field"},
+		{field: "expire", value: "-5", failure: "--expiry-field"},
+		{flag: "expiry", field: "expiry", value: "1229", ttl: 1229 * time.Second},
+		{flag: "none", field: "expiry", value: "1229"},
 		{field: "valid_until", value: "1700000000", failure: "--expiry-field"},
 	} {
 		for _, text := range userTables(c.field, c.value) {
