@@ -42,10 +42,11 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 	cmd.Flags().Var(newFlagWithParser(&format, "jsonl|csv|tsv", records.ParseFormat), "format",
 		"the file format (default by its name, else jsonl)")
 	dryRun := cmd.Flags().Bool("dry-run", false, "write nothing to Redis, and report what would be refused")
+	allowEvictions := cmd.Flags().Bool("allow-evictions", false, "go on if Redis evicts keys, which may include exported ones")
 	verify := addVerifyFlag(cmd)
 	redis := addRedisFlags(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
-		return checkTransferFlags(cmd, cmp.Or(args...), []string{"format"}, []string{"dry-run", "verify"})
+		return checkTransferFlags(cmd, cmp.Or(args...), []string{"format"}, []string{"dry-run", "verify", "allow-evictions", "allow-stale-replica"})
 	}
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if err := selected.validate(); err != nil {
@@ -74,7 +75,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 			warnIfDestinationHasKeys(ctx, out, "Redis", r.options.Timeout, func(ctx context.Context) (string, error) {
 				return target.FindKey(ctx, selected.prefix)
 			})
-			toRedis := redisExporter{out: out, target: target, dryRun: *dryRun}
+			toRedis := redisExporter{out: out, target: target, dryRun: *dryRun, allowEvictions: *allowEvictions}
 			err = toRedis.run(ctx, e.items)
 			if *dryRun && ranToEnd(err) {
 				out.nextCommand = commandAfterDryRun(cmd, nil)

@@ -17,9 +17,10 @@ const evictionCheckInterval = time.Second
 
 // A redisExporter copies keys to Redis in batches.
 type redisExporter struct {
-	out    *output
-	target *rediscopy.Client
-	dryRun bool
+	out            *output
+	target         *rediscopy.Client
+	dryRun         bool
+	allowEvictions bool
 
 	// batch holds the entries that are not yet written, and pendingBytes is their size.
 	batch        []rediscopy.Entry
@@ -96,10 +97,13 @@ func (e *redisExporter) copyItems(ctx context.Context, items iter.Seq2[kvstore.I
 }
 
 func (e *redisExporter) checkEvictions(ctx context.Context) error {
-	if e.dryRun {
+	if e.dryRun || e.allowEvictions {
 		return nil
 	}
-	return e.target.CheckEvictions(ctx)
+	if err := e.target.CheckEvictions(ctx); err != nil {
+		return fmt.Errorf("%w; --allow-evictions accepts that Redis may drop keys", err)
+	}
+	return nil
 }
 
 func (e *redisExporter) add(it kvstore.Item) {

@@ -80,7 +80,8 @@ with a warning, unless --strict refuses them.
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		name := cmp.Or(args...)
 		onlyForFiles := []string{"format", "key-field", "value-field", "expiry-field", "header", "no-header", "delimiter", "charset"}
-		err := checkTransferFlags(cmd, name, onlyForFiles, []string{"prefix", "max-key-bytes", "max-value-bytes", "drop-field-expiry", "verify"})
+		onlyForRedis := []string{"prefix", "max-key-bytes", "max-value-bytes", "drop-field-expiry", "allow-stale-replica", "verify"}
+		err := checkTransferFlags(cmd, name, onlyForFiles, onlyForRedis)
 		if err != nil {
 			return err
 		}

@@ -42,6 +42,7 @@ type redisFlags struct {
 	user, password string
 	tls            tlsFiles
 	skipName       bool
+	allowStale     bool
 }
 
 func addRedisFlags(cmd *cobra.Command) *redisFlags {
@@ -56,6 +57,7 @@ func addRedisFlags(cmd *cobra.Command) *redisFlags {
 	f.StringVar(&r.tls.key, "redis-tls-key", "", "the PEM `file` of its private key")
 	f.BoolVar(&r.skipName, "redis-tls-skip-name", false, "accept a certificate for any host name if --redis-tls-ca has signed it")
 	cmd.Flags().AddFlagSet(f)
+	cmd.Flags().BoolVar(&r.allowStale, "allow-stale-replica", false, "read from a Redis replica even if it has no link to its primary")
 	return r
 }
 
@@ -90,7 +92,12 @@ func (r *redisFlags) connectAndLimitMemory(ctx context.Context, url string, time
 	if os.Getenv("GOMEMLIMIT") == "" {
 		debug.SetMemoryLimit(copyHeapBytes)
 	}
-	return rediscopy.Dial(ctx, endpoint, config, timeout)
+	server, err := rediscopy.Dial(ctx, endpoint, config, timeout)
+	if err != nil {
+		return nil, err
+	}
+	server.AllowStaleReplica = r.allowStale
+	return server, nil
 }
 
 // checkTransferFlags rejects the flags that do not apply to the command's argument, which is a file or a Redis URL.

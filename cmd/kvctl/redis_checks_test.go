@@ -68,6 +68,28 @@ func TestRedisEvictionFailsAnExport(t *testing.T) {
 	})
 }
 
+func TestRedisExportToAFullCache(t *testing.T) {
+	forRedisAndValkey(t, func(t *testing.T, to *redis.Client, db *kvstore.DB) {
+		value := make([]byte, 10<<10)
+		for i := range 100 {
+			_, err := db.Put(t.Context(), fmt.Sprint("price:", i), value)
+			require.NoError(t, err)
+		}
+		redisDo(t, to, "config", "set", "maxmemory", "6mb", "maxmemory-policy", "volatile-lru")
+		fillCache := func() {
+			redisDo(t, to, "flushall")
+			for i := range 600 {
+				redisDo(t, to, "setex", fmt.Sprint("page:", i), 3600, value)
+			}
+		}
+		fillCache()
+		require.Contains(t, runTransfer(t, db, exitDamaged, "export", redisURL(to)), "--allow-evictions")
+		fillCache()
+		require.Contains(t, runTransfer(t, db, 0, "export", redisURL(to), "--allow-evictions"), "warning: Redis evicts")
+		require.Len(t, to.Keys(t.Context(), "price:*").Val(), 100)
+	})
+}
+
 func TestRedisExportDoesNotCheckEvictionsAfterEachBatch(t *testing.T) {
 	const batches = 30
 	forRedisAndValkey(t, func(t *testing.T, to *redis.Client, db *kvstore.DB) {
@@ -104,6 +126,8 @@ func TestRedisImportFromAReplica(t *testing.T) {
 		awaitLink("down")
 		for _, flag := range []string{"--dry-run=false", "--dry-run", "--verify"} {
 			require.Contains(t, runTransfer(t, db, exitRetry, "import", redisURL(replica), flag), "REPLICAOF NO ONE")
+			require.Contains(t, runTransfer(t, db, exitRetry, "import", redisURL(replica), flag), "--allow-stale-replica")
+			require.Contains(t, runTransfer(t, db, 0, "import", redisURL(replica), flag, "--allow-stale-replica"), "is a replica")
 		}
 		redisDo(t, replica, "replicaof", "no", "one")
 		runTransfer(t, db, 0, "import", redisURL(replica))
@@ -133,7 +157,7 @@ func TestRedisHashesWithExpiringFields(t *testing.T) {
 	require.Contains(t, runTransfer(t, db, exitDamaged, "import", url, "--verify"), `expiry; for example "logins"`)
 
 	redisDo(t, from, "acl", "setuser", "default", "-hpttl")
-	require.Contains(t, runTransfer(t, db, exitRefused, "import", url), "forbids HPTTL")
+	require.Contains(t, runTransfer(t, db, 0, "import", url), "warning: 2 hashes have fields with their own expiry")
 	require.Contains(t, runTransfer(t, db, 0, "import", url, "--prefix", "cart"), "not checked: whether fields")
 }
 

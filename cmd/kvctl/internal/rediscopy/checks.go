@@ -62,9 +62,10 @@ func (c *Client) CheckReplica(ctx context.Context) (notes []string, err error) {
 	}
 	for addr, info := range servers {
 		link, hasPrimary := info["master_link_status"]
-		if hasPrimary && link != "up" {
+		if hasPrimary && link != "up" && !c.AllowStaleReplica {
 			return nil, fmt.Errorf("the Redis server at %s: %w: it is a replica without a link to its primary, so its data may be stale; "+
-				"use the primary or, if that is gone permanently, run REPLICAOF NO ONE on the replica", addr, ErrUnavailable)
+				"use the primary or, if that is gone permanently, run REPLICAOF NO ONE on the replica; "+
+				"--allow-stale-replica accepts the risk", addr, ErrUnavailable)
 		}
 		isReplica = isReplica || hasPrimary
 	}

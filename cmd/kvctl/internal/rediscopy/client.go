@@ -34,6 +34,9 @@ func init() { logging.Disable() }
 
 // A Client is a connection to a Redis server or cluster.
 type Client struct {
+	// AllowStaleReplica makes CheckReplica warn instead of failing.
+	AllowStaleReplica bool
+
 	endpoint Endpoint
 	// redis is a *redis.Client or a *redis.ClusterClient.
 	redis redis.UniversalClient

@@ -14,39 +14,28 @@ import (
 
 // This file finds the hashes whose fields have their own expiries, which kvstore cannot keep.
 
-var (
-	errFieldsExpire = errors.New("the hash has fields with their own expiry, which would last as long as the hash; " +
-		"--drop-field-expiry accepts that")
-	errFieldsUnchecked = errors.New("some hashes have fields with their own expiry, and the server forbids HPTTL, which finds them; " +
-		"allow it, or give --drop-field-expiry")
-)
+var errFieldsExpire = errors.New("the hash has fields with their own expiry, which would last as long as the hash; " +
+	"--drop-field-expiry accepts that")
 
-type fieldCheck int
-
-const (
-	acceptAllHashes fieldCheck = iota
-	askEachHash
-	refuseAllHashes
-)
-
-// chooseFieldCheck decides how to find expiring fields. It adds a note to found if they may go unnoticed.
-func (c *Client) chooseFieldCheck(ctx context.Context, o ReadOptions, found *Findings) fieldCheck {
+// shouldCheckFields reports whether to ask each hash for expiring fields. It adds a note to found if they may go
+// unnoticed.
+func (c *Client) shouldCheckFields(ctx context.Context, o ReadOptions, found *Findings) bool {
 	hashes, isKnown := c.countHashesWithExpiringFields(ctx)
 	if o.DropFieldExpiry || (isKnown && hashes == 0) {
-		return acceptAllHashes
+		return false
 	}
 	// Any key shows whether the server has the command, and allows it.
 	err := c.redis.Do(ctx, "hpttl", o.Prefix+"kvctl", "fields", 1, "kvctl").Err()
 	switch {
 	case !isErrorReply(err), isKeyDenied(err), redis.HasErrorPrefix(err, "WRONGTYPE"):
-		return askEachHash
+		return true
 	case hashes > 0 && o.Prefix == "":
-		// The loss is certain, although its keys are unknown.
-		return refuseAllHashes
+		found.Notes = append(found.Notes, fmt.Sprintf("warning: %d hashes have fields with their own expiry, which in kvstore last "+
+			"as long as their hash; the server forbids HPTTL, which finds them", hashes))
 	case hashes > 0 || !redis.HasErrorPrefix(err, "unknown command"):
 		found.Notes = append(found.Notes, notChecked("whether fields of hashes have their own expiry, which kvstore does not keep", c.explain(err)))
 	}
-	return acceptAllHashes
+	return false
 }
 
 func (c *Client) countHashesWithExpiringFields(ctx context.Context) (hashes int, isKnown bool) {

@@ -40,8 +40,8 @@ type reader struct {
 	limits Limits
 	emit   func([]result)
 	found  *Findings
-	// fieldCheck says how the reader treats hashes, whose fields may expire.
-	fieldCheck fieldCheck
+	// checksFields is set if the reader asks each hash whether its fields expire.
+	checksFields bool
 	// uncheckedHashes holds the hashes that wait for checkFieldExpiries.
 	uncheckedHashes []uncheckedHash
 
@@ -61,7 +61,7 @@ type key struct {
 }
 
 func (c *Client) newReader(ctx context.Context, o ReadOptions, found *Findings, emit func([]result)) *reader {
-	return &reader{redis: c.redis, limits: o.Limits, emit: emit, found: found, fieldCheck: c.chooseFieldCheck(ctx, o, found)}
+	return &reader{redis: c.redis, limits: o.Limits, emit: emit, found: found, checksFields: c.shouldCheckFields(ctx, o, found)}
 }
 
 func (r *reader) readKeys(ctx context.Context, names []string) error {
@@ -251,9 +251,7 @@ func (r *reader) appendResultFromReplies(ctx context.Context, k key, read *keyRe
 		r.refuse(k, reason)
 	case len(record.Value) > r.limits.ValueBytes:
 		r.refuse(k, records.ErrValueTooLarge)
-	case k.kind == "hash" && r.fieldCheck == refuseAllHashes:
-		r.refuse(k, errFieldsUnchecked)
-	case k.kind == "hash" && r.fieldCheck == askEachHash:
+	case k.kind == "hash" && r.checksFields:
 		r.uncheckedHashes = append(r.uncheckedHashes, uncheckedHash{k, record, elements, read.ttl.Val()})
 	default:
 		r.accept(k, record)
