@@ -341,7 +341,7 @@ func (s clientHandler) answerDiagnosticRequest(ctx context.Context, q *wire.Requ
 	case wire.Status:
 		status, err := s.db.Status(ctx)
 		if !q.Caller.SeesAll() {
-			status.Readable = q.Caller.Readable()
+			status.Readable = append([]string{}, q.Caller.Readable()...)
 		}
 		return jsonReply(status, err)
 	case wire.HotKeys, wire.SlowCalls, wire.EstimateUsage, wire.CountUsage:

@@ -80,9 +80,9 @@ type Status struct {
 	// GrantsFault explains why the node rejected the last change of its grants. The previous grants are then still
 	// in force, including any token that the change should have revoked.
 	GrantsFault string
-	// Readable lists the key prefixes that the requesting client may read, if its grant restricts it. Versions up
-	// to 0.4.0 do not report it.
-	Readable []string `json:",omitempty"`
+	// Readable lists the key prefixes that the requesting client may read, if its grant restricts it. It is empty but
+	// not nil if the client may read nothing. Versions up to 0.8.0 report nil in that case, and up to 0.4.0 always.
+	Readable []string `json:",omitzero"`
 	// Archive describes the state of the continuous backup.
 	Archive ArchiveStatus
 	// Members are sorted by ID.

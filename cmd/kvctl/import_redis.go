@@ -3,6 +3,8 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -59,7 +61,7 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 		limits = highestLimits
 		handle = im.storeBatch
 		warnIfDestinationHasKeys(ctx, im.out, "kvstore", r.options.Timeout, func(ctx context.Context) (string, error) {
-			return im.findKey(ctx, s.Prefix)
+			return findKey(ctx, r, s.Prefix)
 		})
 	}
 	limits.KeyBytes = min(cmp.Or(s.Limits.KeyBytes, limits.KeyBytes), highestLimits.KeyBytes)
@@ -87,8 +89,19 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 }
 
 // findKey returns a key of the cluster that begins with prefix and is in no group, or "".
-func (im *importer) findKey(ctx context.Context, prefix string) (string, error) {
-	for it, err := range im.kv.Scan(ctx, kvstore.Prefix(prefix), kvstore.KeysOnly) {
+func findKey(ctx context.Context, r *remote, prefix string) (string, error) {
+	status, err := r.Status(ctx)
+	if err != nil {
+		return "", err
+	}
+	// A node would log a forbidden scan, and count it towards an alert.
+	overlaps := func(readable string) bool {
+		return strings.HasPrefix(prefix, readable) || strings.HasPrefix(readable, prefix)
+	}
+	if status.Readable != nil && !slices.ContainsFunc(status.Readable, overlaps) {
+		return "", errors.New("the grant may not read them")
+	}
+	for it, err := range r.Scan(ctx, kvstore.Prefix(prefix), kvstore.KeysOnly) {
 		if err != nil {
 			return "", err
 		}
