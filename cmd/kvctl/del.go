@@ -173,7 +173,7 @@ func (d *bulkDelete) list(ctx context.Context) error {
 	if err == nil {
 		d.found.printIfGrouped(d.out)
 		text := fmt.Sprintf("dry run, nothing was deleted; %d would be deleted", n)
-		d.out.printToStderr(jsonObject{"deleted": n, "dry_run": true}, text)
+		d.out.addToSummary(jsonObject{"deleted": n, "dry_run": true}, text)
 	}
 	return err
 }

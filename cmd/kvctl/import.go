@@ -175,7 +175,7 @@ func (im *importer) connect(ctx context.Context, r *remote) error {
 func (im *importer) printFile(ctx context.Context, name string, o records.Options) error {
 	err := im.readBatches(ctx, name, o, im.printBatch)
 	if ranToEnd(err) {
-		im.out.printToStderr(im.summary())
+		im.out.addToSummary(im.summary())
 		im.out.notef("a dry run contacts no node, so an import may also refuse keys and values that are too large for it")
 	}
 	return err

@@ -70,7 +70,7 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 		}
 		switch {
 		case errors.Is(err, lock.ErrLost):
-			out.printError(err, exitLockLost)
+			out.printToStderr(describeError(err, exitLockLost))
 			return exitStatus(exitLockLost)
 		case err != nil:
 			out.notef("%v", err)

@@ -35,6 +35,7 @@ func main() {
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
 		out.nextCommand.print(out)
+		out.flushSummary()
 		return
 	}
 	if status, ok := err.(exitStatus); ok {
@@ -52,8 +53,10 @@ func main() {
 			err = errors.New("interrupted")
 		}
 	}
-	out.printError(err, code)
+	out.flushSummary() // An error does not share its object with the totals.
+	out.addToSummary(describeError(err, code))
 	out.nextCommand.print(out)
+	out.flushSummary()
 	os.Exit(code)
 }
 

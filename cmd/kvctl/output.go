@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"os/signal"
 	"strconv"
@@ -28,6 +29,8 @@ type output struct {
 	nonBlocking bool
 	// nextCommand is the command with which a dry run ends, or nil. It is printed last, even after an error.
 	nextCommand *shellCommand
+	// summary holds the fields that flushSummary has yet to print.
+	summary jsonObject
 }
 
 // A jsonObject is a command's result for -o json.
@@ -46,6 +49,26 @@ func (o *output) printResult(data any, text string) error { return o.print(o.std
 // printToStderr is like printResult for notes and summaries that are not part of the result.
 func (o *output) printToStderr(data any, text string) { o.print(o.stderr, data, text) }
 
+// addToSummary is like printToStderr, but with -o json it collects the fields in one object. Scripts read the totals,
+// the error and the next command from the last line.
+func (o *output) addToSummary(fields jsonObject, text string) {
+	switch {
+	case !o.json:
+		o.printToStderr(nil, text)
+	case o.summary == nil:
+		o.summary = fields
+	default:
+		maps.Copy(o.summary, fields)
+	}
+}
+
+func (o *output) flushSummary() {
+	if o.summary != nil {
+		o.printToStderr(o.summary, "")
+		o.summary = nil
+	}
+}
+
 func (o *output) notef(format string, a ...any) {
 	text := fmt.Sprintf(format, a...)
 	o.printToStderr(jsonObject{"note": text}, text)
@@ -62,9 +85,9 @@ func (o *output) printProgress(format string, a ...any) {
 	o.lastProgressAt = time.Now()
 }
 
-func (o *output) printError(err error, code int) {
+func describeError(err error, code int) (jsonObject, string) {
 	text := strings.TrimPrefix(err.Error(), "kvstore: ")
-	o.printToStderr(jsonObject{"error": text, "code": code}, "kvctl: "+text)
+	return jsonObject{"error": text, "code": code}, "kvctl: " + text
 }
 
 // makeNonBlocking keeps the process from exiting or hanging when nobody reads its output. 'kvctl serve' needs this.

@@ -126,5 +126,6 @@ func (c *shellCommand) print(out *output) {
 		intro = "secrets are not printed; to do this, export " + strings.Join(c.secrets, " and ") + ", and run:"
 	}
 	line := strings.Join(c.words, " ")
-	out.printToStderr(jsonObject{"note": intro, "command": line}, intro+"\n"+line)
+	out.notef("%s", intro)
+	out.addToSummary(jsonObject{"command": line}, line)
 }

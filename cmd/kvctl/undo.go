@@ -64,7 +64,8 @@ a later period in each run, so a second run could revert the first.`,
 			if *dry && err == nil {
 				out.nextCommand = commandAfterDryRun(cmd, period)
 			} else if exitCode(err) != exitInvalid {
-				out.printToStderr(period, fmt.Sprintf("to repeat this undo, use --since %s --until %s", period["since"], period["until"]))
+				out.addToSummary(jsonObject{"since": period["since"], "until": period["until"]},
+					fmt.Sprintf("to repeat this undo, use --since %s --until %s", period["since"], period["until"]))
 			}
 		}()
 		opened, err := access.openArchive(ctx, "--from", *from)
@@ -132,7 +133,7 @@ func printUndoResults(out *output, group *groupFlag, done []backup.Undone, dry b
 	if dry {
 		text = "dry run, nothing was written; the result would be " + text
 	}
-	out.printToStderr(jsonObject{
+	out.addToSummary(jsonObject{
 		"restored": counts[backup.Restored],
 		"deleted":  counts[backup.Deleted],
 		"skipped":  counts[backup.Skipped],
