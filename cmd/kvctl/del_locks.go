@@ -2,30 +2,27 @@ package main
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"example.com/kvstore"
 	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
 )
 
-// A lockFinder first reads few values at once, because they may be large. Its batches then grow to save round trips.
+// Values such as sessions look like locks until they are read, and a node cannot send just their start or their size.
+// These limits bound the memory and the round trips that the search for locks adds to a delete.
 const (
-	minLockCheckBatch = 64
-	maxLockCheckBatch = 512
-)
-
-// A lockFinder stops reading at either limit. Values such as sessions look like locks until they are read, and reading
-// them all would take much longer than deleting them.
-const (
-	maxLockCheckKeys  = 4096
-	maxLockCheckBytes = 16 << 20
+	lockChecksPerCall  = 16
+	lockChecksPerBatch = 64
+	maxLockCheckKeys   = 256
+	maxLockCheckBytes  = 8 << 20
 )
 
 // A lockFinder finds the held locks among the keys of a bulk delete, whose scan returns no values.
 type lockFinder struct {
 	kv         kvstore.KV
 	level      kvstore.Consistency
-	candidates []string
+	candidates []kvstore.Item
 	locks      rediscopy.Tally
 
 	readKeys, readBytes int
@@ -36,15 +33,20 @@ type lockFinder struct {
 // add notes the item if it may be a lock, which always expires and comes from a strong write.
 func (f *lockFinder) add(it kvstore.Item) {
 	if !it.Expires.IsZero() && it.Version.Clock().Max().Strong() {
-		f.candidates = append(f.candidates, strings.Clone(it.Key))
+		f.candidates = append(f.candidates, kvstore.Item{Key: strings.Clone(it.Key), Expires: it.Expires})
 	}
 }
 
+// readCandidates reads the candidates of a batch that expire first, because a lock usually has a short TTL.
 func (f *lockFinder) readCandidates(ctx context.Context) {
-	for len(f.candidates) > 0 && f.readKeys < maxLockCheckKeys && f.readBytes < maxLockCheckBytes {
-		size := min(max(f.readKeys, minLockCheckBatch), maxLockCheckBatch, maxLockCheckKeys-f.readKeys, len(f.candidates))
-		keys := f.candidates[:size]
-		f.candidates = f.candidates[size:]
+	slices.SortFunc(f.candidates, func(a, b kvstore.Item) int { return a.Expires.Compare(b.Expires) })
+	limit := min(f.readKeys+lockChecksPerBatch, maxLockCheckKeys)
+	for len(f.candidates) > 0 && f.readKeys < limit && f.readBytes < maxLockCheckBytes {
+		keys := make([]string, min(lockChecksPerCall, limit-f.readKeys, len(f.candidates)))
+		for i := range keys {
+			keys[i] = f.candidates[i].Key
+		}
+		f.candidates = f.candidates[len(keys):]
 		f.readKeys += len(keys)
 		// A failed read costs only the warning, and must not stop the delete.
 		items, _ := f.kv.GetMany(ctx, keys, f.level)
