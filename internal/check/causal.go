@@ -18,6 +18,7 @@ import (
 // as a sibling.
 func checkCausalDurability(ops []Op, final Op) (violation string) {
 	shown := final.returnedValues()
+	sights := newSightIndex(ops, &final)
 	for i := range ops {
 		x := &ops[i]
 		if x.Kind != Put || x.Outcome != Applied {
@@ -28,7 +29,7 @@ func checkCausalDurability(ops []Op, final Op) (violation string) {
 			return fmt.Sprintf("lost without a trace: %v", x)
 		case slices.ContainsFunc(shown, func(b []byte) bool { return bytes.Equal(b, x.Value) }):
 		case x.MayBeExpired(final.End):
-		case !slices.ContainsFunc(ops, func(y Op) bool { return y.mayChangeValueOf(x) || (y.MayBeExpired(final.End) && y.mayOverwrite(x)) }):
+		case !sights.explainsAbsence(x, &final):
 			return fmt.Sprintf("lost, and nobody who had seen it wrote: %v", x)
 		}
 	}

@@ -87,6 +87,9 @@ func (s *simulation) run() {
 	for wave := range uint64(wavesPerSeed) {
 		s.playWave((s.Seed*wavesPerSeed + wave) * roundsPerWave)
 	}
+	if s.nodes == 3 && s.faults != nil {
+		s.playLostBallot()
+	}
 	s.Settle()
 	s.inEach(s.rounds, func(r *round, d dice) {
 		r.favourite, r.patience = anyNode, 10*time.Second

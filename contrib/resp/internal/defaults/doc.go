@@ -21,6 +21,7 @@
 //	round_test.go     runs several callers on one key, and records the history of their calls
 //	caller_test.go    a simulated caller and the versions that it remembers
 //	faults_test.go    fault injection
+//	lost_test.go      a round of causal writes around a ballot that loses
 //	host_test.go      a node's servers, and the connections to them
 //	op_test.go        one recorded call and its arguments
 //

@@ -77,7 +77,7 @@ var excuses = []excuse{
 			"values as siblings, and a later read only the value of the plain write.",
 		besideCausal,
 	},
-	{"docs/guarantees.md", "A read sees every write that was acknowledged before the read began.", previewCausalWrite},
+	{"docs/guarantees.md", "A read that overlaps two causal writes may see only the later one.", previewCausalWrite},
 }
 
 // settlingTime is how long after a strong write of unknown outcome a Strong read decides about it.

@@ -68,9 +68,11 @@ func (h *history) judged(allowed []excuse) (ops []*op) {
 
 // markCovers sets each op's coveredBy to the other ops that returned the same version or one that covers it. It
 // skips plain writes, because a write superseded in flight keeps its old timestamp, which no reader has seen.
+// The same holds for a causal write beside a plain one.
 func (h *history) markCovers() {
 	for _, o := range h.ops {
-		if o.outcome != answered || o.version.Equal(kvstore.Version{}) || o.class == plainWrite {
+		mayBeSuperseded := o.class == plainWrite || o.class == causalWrite && len(h.rivals(o, plainWrite)) > 0
+		if o.outcome != answered || o.version.Equal(kvstore.Version{}) || mayBeSuperseded {
 			continue
 		}
 		for _, other := range h.ops {

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"example.com/kvstore"
 )
 
 // marks is a set of ops with one bit per op. An op gets a bit only if another op refers to it.
@@ -50,6 +52,8 @@ type facts struct {
 	unchanged witnesses     // the ops since which the key has not been written
 	now       time.Duration // the earliest time at which the last op can have taken effect
 	past      marks         // the ops so far
+	// causalWriters holds the causal puts so far, whose versions need not cover all siblings.
+	causalWriters marks
 
 	// expired is set if a value has expired and no write has replaced it. Unless the key also has a live value, its
 	// version then need not match any condition.
@@ -141,7 +145,12 @@ func (s state) apply(o *op) (next []state) {
 				continue
 			}
 			for _, after := range s.after(o, met, e) {
-				if !after.reusesVersion(o) {
+				if o.half != replacing && after.reusesVersion(o) {
+					continue
+				}
+				if o.class == causalWrite {
+					next = append(next, after.witnessedByCausalWriter(o))
+				} else {
 					next = append(next, after.witnessedBy(o.mark))
 				}
 			}
@@ -170,10 +179,10 @@ func (s state) rulesOf(o *op) (rules []rule) {
 		return []rule{o.rule}
 	}
 	for _, unchanged := range s.unchanged.include(o.basis) {
-		if unchanged {
-			rules = append(rules, o.rule)
-		} else {
+		if !unchanged {
 			rules = append(rules, o.ifChanged)
+		} else if !s.hidesSiblingFrom(o.basis) {
+			rules = append(rules, o.rule)
 		}
 	}
 	return rules
@@ -280,6 +289,35 @@ func (s state) witnessedBy(m marks) state {
 		s.siblings[i].seenBy.add(m)
 	}
 	return s
+}
+
+// witnessedByCausalWriter records the version that the causal write o returned. It covers the written value, and
+// otherwise only what the writer had seen before.
+func (s state) witnessedByCausalWriter(o *op) state {
+	if o.mark == 0 || o.version.Equal(kvstore.Version{}) {
+		return s
+	}
+	s.causalWriters |= o.mark
+	s.unchanged.possible |= o.mark
+	s.siblings = slices.Clone(s.siblings)
+	for i := range s.siblings {
+		old := &s.siblings[i]
+		isOwn := old.kind == plain && old.text == o.text
+		if isOwn || old.seenBy.possible&o.basis != 0 {
+			old.seenBy.possible |= o.mark
+		}
+		// A value that the version names only by its dot stays if the next write's coordinator lacks it.
+		if isOwn && o.version.Clock().Own.IsZero() {
+			old.seenBy.add(o.mark)
+		}
+	}
+	return s
+}
+
+// hidesSiblingFrom reports whether m is a causal put whose caller has not seen all of the key's values.
+func (s state) hidesSiblingFrom(m marks) bool {
+	isUnseen := func(v sibling) bool { return v.seenBy.possible&m == 0 }
+	return s.causalWriters&m != 0 && slices.ContainsFunc(s.siblings, isUnseen)
 }
 
 // A sight is what an op observed of the key's value. A field is nil if the op does not report it.

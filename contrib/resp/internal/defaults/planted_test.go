@@ -78,6 +78,17 @@ func (p *plant) putTwice() *op {
 
 // Each of these histories is right if its function is given true, and differs in one result if it is given false.
 var plants = map[string]func(p *plant, right bool){
+	"the version of a causal put covers no unseen sibling": func(p *plant, right bool) {
+		_, second := p.replaceTwice()
+		second.version = kvstore.NewVersion(3)
+		p.replace(15, 16, "4", second)
+		p.getSiblings(17, 18, choose(right, []string{"2", "4"}, []string{"4"})...)
+	},
+	"a condition on the version of a causal put fails beside an unseen sibling": func(p *plant, right bool) {
+		_, second := p.replaceTwice()
+		second.version = kvstore.NewVersion(3)
+		p.swap(15, 16, second, choose(right, refused, done))
+	},
 	"a read sees an acknowledged write": func(p *plant, right bool) {
 		p.put(1, 2, "1")
 		p.get(3, 4, choose(right, "1", ""))

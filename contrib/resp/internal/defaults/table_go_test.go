@@ -77,8 +77,7 @@ var writeCalls = []storeCall{
 		o.wrote(s.Put(o.ctx, o.key, o.newValue(), o.ifUnchanged(), o.keepTTL(), o.withTTL()))
 	}},
 	{"Put Replaces", causalWrite, plain, knownVersion, put, func(o *op, s store) {
-		_, err := s.Put(o.ctx, o.key, o.newValue(), o.replaces())
-		o.ended(err) // The returned version does not cover the remaining siblings.
+		o.wrote(s.Put(o.ctx, o.key, o.newValue(), o.replaces()))
 	}},
 	{"Delete", plainWrite, plain, anyKey, remove, func(o *op, s store) { o.ended(s.Delete(o.ctx, o.key)) }},
 	{"Delete Strong", strongWrite, plain, anyKey, remove, func(o *op, s store) { o.ended(s.Delete(o.ctx, o.key, kvstore.Strong)) }},
@@ -173,6 +172,9 @@ var setCalls = []storeCall{
 	{"MutateAndGet", strongWrite, set, anyKey, telling(changing(set, changeElements), itsElements), func(o *op, s store) {
 		it, err := s.MutateAndGet(o.ctx, o.key, crdt.Mutation{Kind: crdt.SetKind, Drop: []string{o.toRemove()}}, kvstore.Default)
 		o.told(contentOfItem(it).elements, err)
+		if err == nil && it.Found() {
+			o.remember(it.Version)
+		}
 	}},
 }
 

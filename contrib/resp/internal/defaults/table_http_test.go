@@ -21,7 +21,7 @@ var httpCalls = []*row{
 	route("PUT /kv/ ttl", plainWrite, plain, anyKey, put, (*op).newText, noteWrite),
 	route("PUT /kv/ keep_ttl ttl", strongWrite, plain, anyKey, put, (*op).newText, noteWrite),
 	route("PUT /kv/ level=strong", strongWrite, plain, anyKey, put, (*op).newText, noteWrite),
-	route("PUT /kv/ replaces", causalWrite, plain, knownVersion, put, (*op).newText, noteStatus),
+	route("PUT /kv/ replaces", causalWrite, plain, knownVersion, put, (*op).newText, noteWrite),
 	route("PUT /kv/ If-None-Match=*", strongWrite, absent, anyKey, ifAbsent(put), (*op).newText, noteWrite),
 	route("PUT /kv/ If-Match", strongWrite, plain, knownVersion, put, (*op).newText, noteWrite),
 	route("PUT /kv/ If-Match=* keep_ttl", strongWrite, plain, anyKey, ifPresent(put), (*op).newText, noteWrite),

@@ -129,8 +129,7 @@ func (o *op) touched(err error) {
 	o.ended(err)
 }
 
-// scanned records what a scan returned for the op's key. The version is not saved for conditions, because a scan
-// may show a write that later loses.
+// scanned records what a scan returned for the op's key.
 func (o *op) scanned(items iter.Seq2[kvstore.Item, error]) {
 	var found kvstore.Item
 	for it, err := range items {
@@ -147,6 +146,18 @@ func (o *op) scanned(items iter.Seq2[kvstore.Item, error]) {
 	}
 	o.finish(answered, done)
 	o.saw = o.sightOf(found)
+	o.rememberUnlessRacing(found)
+}
+
+// rememberUnlessRacing saves the version of an item from a scan or a watch. The model has no state for an item that
+// needs an excuse, such as a write that later loses, so the version is dropped if one may be needed.
+func (o *op) rememberUnlessRacing(it kvstore.Item) {
+	o.mu.Lock()
+	isRacing := slices.ContainsFunc(o.history.overlapping(o), func(other *op) bool { return other.class.writes() })
+	o.mu.Unlock()
+	if it.Found() && !isRacing && o.skew == 0 {
+		o.remember(it.Version)
+	}
 }
 
 func itemsOf(pages iter.Seq2[kvstore.Page, error]) iter.Seq2[kvstore.Item, error] {
@@ -194,6 +205,7 @@ func (o *op) follow(events iter.Seq2[kvstore.Event, error]) {
 			o.start, last = min(o.start, e.AsOf.Sub(o.epoch)), o
 			o.finish(answered, done)
 			o.saw = o.sightOf(told)
+			o.rememberUnlessRacing(told)
 			continue
 		default:
 			continue
