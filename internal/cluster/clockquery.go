@@ -47,7 +47,8 @@ const maxRunsPerMember = 8
 // requestTime asks member n for its wall time, and records the reply asynchronously. If longForm is set, it also
 // asks for the member's hybrid logical clock and epoch.
 func (c *clockMonitor) requestTime(n *Node, longForm bool) {
-	sent := run.Now()
+	requested := c.sampleLocalClock()
+	sent := requested.At
 	request := encodeUint64s(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.MinStampAfterRestart())
 	switch {
 	case longForm && c.needsGCHorizonsFrom(n.ID):
@@ -74,15 +75,17 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 				// Until then, one process pause can distort the estimate.
 				n.Peer.Ping()
 			}
-			c.recordTimeReply(n.ID, body, run.Since(sent))
+			c.recordTimeReply(n.ID, body, requested)
 		}
 	}), 0)
 }
 
-func (c *clockMonitor) recordTimeReply(id string, body []byte, roundTrip time.Duration) {
+func (c *clockMonitor) recordTimeReply(id string, body []byte, requested clock.MajorityTime) {
+	roundTrip := run.Since(requested.At)
 	theirs := time.Unix(0, int64(uint64At(body, 0)))
 	r := clockReading{
 		at:          run.Now(),
+		requested:   requested,
 		wall:        theirs.Add(roundTrip / 2),
 		uncertainty: roundTrip / 2,
 		epoch:       uint64At(body, 4),
@@ -117,6 +120,8 @@ func (c *clockMonitor) recordTimeReply(id string, body []byte, roundTrip time.Du
 }
 
 func (c *clockMonitor) buildTimeReply(request []byte) []byte {
+	// The sender may be about to confirm a step of all clocks, and this node should not lag behind it.
+	c.pollAfterStep()
 	wall := uint64(c.cluster.life.Clock().UnixNano())
 	reached := uint64(0)
 	if uid := uint64At(request, 0); len(request) >= 24 && c.cluster.View().Node(uid) != nil {

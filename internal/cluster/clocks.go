@@ -42,7 +42,11 @@ type clockMonitor struct {
 	noMajority atomic.Bool
 	// agreed is the last wall time on which a majority of the voters agreed, or nil if they never have.
 	agreed atomic.Pointer[clock.MajorityTime]
-	mu     struct {
+	// skipped is the latest step ahead of the agreed time, or nil.
+	skipped atomic.Pointer[skippedTime]
+	// lastPoll is what the local clock read when the voters were last polled.
+	lastPoll atomic.Pointer[clock.MajorityTime]
+	mu       struct {
 		sync.Mutex
 		readings map[string]clockReading        // keyed by node ID
 		runs     map[uint64][]memberIncarnation // keyed by member UID
@@ -50,6 +54,8 @@ type clockMonitor struct {
 		// data directory, to detect whether the directory is an old copy.
 		horizonsCompared map[string]bool
 		sample           clockPollSchedule
+		// nextReading is closed by the next reading. It is nil unless a call waits for one.
+		nextReading chan struct{}
 	}
 }
 
@@ -57,6 +63,8 @@ type clockMonitor struct {
 type clockReading struct {
 	// at is the local time (run.Now) at which the reading was taken.
 	at time.Time
+	// requested is what the local clock read when the request was sent.
+	requested clock.MajorityTime
 	// wall is the member's estimated wall time when the reading was taken.
 	wall time.Time
 	// uncertainty is the maximum error of wall in either direction, which is half the round-trip time.
@@ -159,6 +167,7 @@ func (c *Cluster) agreedWallTime() time.Time {
 		return wall
 	}
 	if t := agreed.Time.Add(elapsed); wall.Sub(t).Abs() > c.life.MaxClockOffset {
+		c.clocks.pollAfterStep()
 		return t
 	}
 	return wall
@@ -205,6 +214,7 @@ func (c *Cluster) CheckCanIssueTimestamps() error {
 //   - An unconnected live voter is always polled, in order to connect to it. This node then knows which process has
 //     the voter's ID, and can recognize a second process that claims it.
 func (c *clockMonitor) pollClocks() {
+	c.lastPoll.Store(new(c.sampleLocalClock()))
 	v := c.cluster.View()
 	c.mu.Lock()
 	due := c.pickVotersToPollLocked(v, c.compareClockWithMajorityLocked())
@@ -254,6 +264,10 @@ func (c *clockMonitor) recordReading(id string, r clockReading) {
 	defer c.mu.Unlock()
 	c.mu.readings[id] = r
 	c.compareClockWithMajorityLocked()
+	if c.mu.nextReading != nil {
+		close(c.mu.nextReading)
+		c.mu.nextReading = nil
+	}
 }
 
 // dropReading discards the clock reading of a member, usually because the member rejected this node.
@@ -342,9 +356,9 @@ func (c *clockMonitor) compareClockWithMajorityLocked() (confirmed bool) {
 	// Readings of remote clocks are less precise, because a process pause during the request distorts them.
 	switch enough := max(majority, c.quorumSizeLocked()); {
 	case closeNow >= enough:
-		c.agreed.Store(&clock.MajorityTime{Time: wall.Round(0), At: now})
+		c.setAgreedTimeLocked(clock.MajorityTime{Time: wall.Round(0), At: now})
 	case len(agree) >= enough:
-		c.agreed.Store(&clock.MajorityTime{Time: wall.Add(offset).Round(0), At: now})
+		c.setAgreedTimeLocked(clock.MajorityTime{Time: wall.Add(offset).Round(0), At: now})
 	}
 	c.updateMajorityTimeLocked(wall, closeNow >= majority)
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumSizeLocked())

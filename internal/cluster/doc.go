@@ -17,7 +17,7 @@
 //	duplicates       two processes that claim to be one member                   duplicate.go
 //	stale names      redialing an address that has led to the wrong node         wrongnode.go
 //	ErrAbandoned     starting over when all nodes with data have stopped         rejoin.go
-//	clocks           detecting a wrong wall clock                                clocks.go, clockquery.go
+//	clocks           detecting a wrong wall clock                                clocks.go, clockquery.go, clockstep.go
 //	watermark        sharing which TTLs have expired, despite clock skew         watermark.go
 //	stale data       detecting that the data directory is an old copy            staledir.go
 //

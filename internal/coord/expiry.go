@@ -89,9 +89,9 @@ func (c *Coordinator) RetryGet(ctx context.Context, key string, level Level) (Ge
 }
 
 // earliestPossibleCallStart returns a lower bound on the start time of every call in flight in the cluster. It
-// allows for the request timeout and for clock skew.
+// allows for the request timeout, for clock skew, and for a step of all clocks.
 func (c *Coordinator) earliestPossibleCallStart() time.Time {
-	return c.cluster.NowForExpiry().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
+	return c.cluster.NowForExpiry().Add(-c.life.MaxRequest - c.life.MaxClockOffset - c.cluster.RecentlySkippedTime())
 }
 
 func (c *Coordinator) levelNeedsMajority(key string, level Level) bool {

@@ -26,6 +26,7 @@ import (
 // Mutate changes the counter, set or map at a key, and may modify w. If w.ReturnsValue is set, the result is the
 // key's record right after the change.
 func (c *Coordinator) Mutate(ctx context.Context, w *Write) (result replica.Record, err error) {
+	c.awaitClocksForTTL(ctx, w)
 	c.Counts.Updates.Add(1)
 	deadline, err := c.life.CallDeadline(ctx)
 	if err == nil {

@@ -134,6 +134,10 @@ func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool
 	if s.name != "" {
 		records = slices.DeleteFunc(records, func(r ScannedRecord) bool { return !group.NameHasPrefix(r.Key, s.name) })
 	}
+	if err := s.awaitClocksForPage(ctx, records, deadline); err != nil {
+		f.Cause = errClocksNotCompared
+		return nil, false, f.ErrorWithCause(err)
+	}
 	size := 0
 	for i := range records {
 		size += len(records[i].Key) + BytesNeededToRead(&records[i].Record)

@@ -51,6 +51,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 		ctx, cancel = context.WithTimeout(ctx, c.life.MaxRequest)
 		defer cancel()
 	}
+	c.awaitClocksForTTL(ctx, w)
 	watch := StartUpdateFuncTimer()
 	timed := func(held vclock.Set, now time.Time) (Write, error) {
 		defer watch.RecordUpdateFuncRun(run.Now())

@@ -65,6 +65,9 @@ func TestSimStagedDefences(t *testing.T) {
 	for _, staged := range []struct{ rule, test string }{
 		{"ExactNewer", "TestSimOtherKeysOvertakeNoWrite"},
 		{"Beside", "TestSimLosingBallotKeepsLowWrites"},
+		{"OwnVersion", "TestSimPutVersionCoversNoUnseenValue"},
+		{"LateCausal", "TestSimLateCausalPutStaysOnceRead"},
+		{"ClockSteps", "TestSimOnlyDoubtfulValuesWaitForTheClocks"},
 		{"PlainOnce", "TestSimPlainDeleteReleasesOnce"},
 		{"Renewal", "TestSimChangeOutlastsALostBallot"},
 		{"SharedPhases", "TestSimBusyKeyRecoversFromAPause"},

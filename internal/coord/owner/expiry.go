@@ -1,6 +1,7 @@
 package owner
 
 import (
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
@@ -38,6 +39,12 @@ func (o *Owner) serveConfirmExpiry(r cluster.Request) {
 // ConfirmExpiry checks that each record in q has expired, and that no Paxos write can still extend its TTL. See
 // OpConfirmExpiry for the possible answers. It writes nothing, but may read the disk.
 func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
+	step := o.cluster.ClockStep()
+	if slices.ContainsFunc(q.Records, func(r replica.KeyRecord) bool { return step.Spans(r.Deadline) }) {
+		// The coordinator may have confirmed a step just before this owner does. Without a verdict, the answer is
+		// ClockSkew.
+		_ = o.cluster.AwaitVerdictOnClockStep(o.life.Context(), run.Earlier(deadline, run.Now().Add(o.life.MaxClockOffset)))
+	}
 	answers := make([]replica.ManyAnswer, len(q.Records))
 	for i := range q.Records {
 		answers[i].Status = o.confirmRecordHasExpired(&q.Records[i], q.Epoch, deadline)
