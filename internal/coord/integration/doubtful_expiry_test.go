@@ -96,9 +96,10 @@ func TestSimRenewalAcrossAStepRevivesNothing(t *testing.T) {
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		warmUpBallots(t, c)
 		put(t, db(c, 0), "key", "value", kvstore.TTL(time.Minute), kvstore.All)
+		var readErr error
 		expire := sync.OnceFunc(func() {
 			stepAllClocks(c, time.Hour)
-			absent(t, db(c, 1), "key")
+			_, readErr = db(c, 1).Get(ctx, "key")
 		})
 		_, err := db(c, 0).Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
 			expire()
@@ -107,6 +108,7 @@ func TestSimRenewalAcrossAStepRevivesNothing(t *testing.T) {
 			}
 			return it.Value, nil
 		}, kvstore.TTL(24*time.Hour))
+		require.ErrorIs(t, readErr, kvstore.ErrNotFound)
 		require.ErrorIs(t, err, kvstore.ErrNotFound)
 		absent(t, db(c, 2), "key")
 	})
