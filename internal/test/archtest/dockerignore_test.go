@@ -23,6 +23,7 @@ func TestDockerignore(t *testing.T) {
 		"deploy/secrets/ca.key", "deploy/secrets/node/tls.crt", ".git/config",
 		"old/ca.key", "old/node/tls.key", "old/node/cluster-key", "old/node/grants.yaml",
 		"old/node/token", "old/node/admin-token", "old/node/metrics-token",
+		"archive-key", "deploy/archive-key", "secrets/aws", "examples/shop/secrets/aws",
 		"data/manifest", "data4/manifest", "examples/shop/data/manifest", "n1/00000004.table", "n1/00000001.log",
 		"bin/empty", // The Dockerfiles fail if this directory already exists.
 	} {
