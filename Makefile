@@ -6,14 +6,19 @@
 check:
 	CI_WHOLE=1 bash .ci/run format vet staticcheck imports race fuzz simulation thorough
 
-# Runs "go test ./..." with the invariant checks turned on.
+# Runs the quick and the whole-system tests with the invariant checks turned on.
 test:
 	go test -tags=invariants ./...
+
+# Rewrites the lists of promised names in api/.
+.PHONY: api
+api:
+	go test ./internal/test/archtest -run '^TestAPI$$' -rewrite
 
 race:
 	bash .ci/run race
 
-# Runs all fuzz targets. FUZZ_SECONDS=600 make fuzz divides ten minutes among them.
+# Runs all fuzz targets on new inputs. FUZZ_SECONDS=600 make fuzz divides ten minutes among them.
 fuzz:
 	CI_WHOLE=1 bash .ci/run fuzz
 
