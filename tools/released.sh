@@ -3,6 +3,7 @@
 # release. Later versions must stay compatible with its programs and data.
 #
 #   tools/released.sh DIR [VERSION or COMMIT]
+#   tools/released.sh --commit [VERSION or COMMIT]   only prints the commit
 #
 # The source comes from the git history. The exit status is 3 if the clone lacks the release's commit, and callers
 # then skip their checks. If CI is set, the status is 1 instead, so that a shallow clone cannot pass unchecked.
@@ -23,6 +24,10 @@ case ${2:-0.8.0} in
 	fi
 	;;
 esac
+if [[ ${1-} == --commit ]]; then
+	echo "$commit"
+	exit
+fi
 dir=$(cd "${1:?usage: tools/released.sh DIR [VERSION]}" && pwd)
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 

@@ -19,11 +19,18 @@ const exitNoHistory = 3
 // BuildAgainstRelease is like BuildAgainstSource, but uses a released version of kvstore.
 //
 // It builds with -trimpath, so that tests in different directories share the build cache. It also disables
-// inlining, which cuts compile time by a quarter. No test depends on a release's speed.
+// inlining, which cuts compile time by a quarter. No test depends on a release's speed. The program is kept in the
+// user's cache directory, so that later runs neither unpack nor build the release.
 func BuildAgainstRelease(t testing.TB, source, version string, files ...string) (program string) {
 	t.Helper()
 	flags := []string{"-trimpath", "-gcflags=example.com/kvstore/...=-l -dwarf=false"}
-	return BuildAgainstSource(t, source, UnpackRelease(t, version), append(flags, files...)...)
+	args := append(flags, files...)
+	commit := runReleasedScript(t, "--commit", version)
+	toolchain := RunGoCommand(t, ".", "env", "GOVERSION", "GOOS", "GOARCH", "GOFLAGS", "GOEXPERIMENT", "CGO_ENABLED")
+	key := programKey(t, source, append([]string{commit, toolchain}, args...))
+	return cachedProgram(t, filepath.Base(source)+"-"+key, func() string {
+		return BuildAgainstSource(t, source, UnpackRelease(t, version), args...)
+	})
 }
 
 // BuildAgainstSource compiles the program in programDir as a separate module, against the kvstore source in kvstoreDir. It
@@ -50,13 +57,20 @@ func BuildAgainstSource(t testing.TB, programDir, kvstoreDir string, args ...str
 func UnpackRelease(t testing.TB, version string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
+	runReleasedScript(t, dir, version)
+	return dir
+}
+
+// runReleasedScript runs tools/released.sh and returns its output.
+func runReleasedScript(t testing.TB, target, version string) string {
+	t.Helper()
 	root := RunGoCommand(t, ".", "list", "-m", "-f", "{{.Dir}}", "example.com/kvstore")
-	output, err := exec.Command("bash", filepath.Join(root, "tools", "released.sh"), dir, version).CombinedOutput()
+	output, err := exec.Command("bash", filepath.Join(root, "tools", "released.sh"), target, version).CombinedOutput()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == exitNoHistory {
 		t.Skipf("%s", output)
 	}
 	require.NoError(t, err, "%s", output)
-	return dir
+	return string(output)
 }
 
 // RunGoCommand runs the go command in dir and returns its output. It fails the test if the command fails, and skips
