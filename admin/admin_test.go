@@ -17,6 +17,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/client"
 	"example.com/kvstore/internal/base/release"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -161,6 +162,7 @@ func TestFullDisk(t *testing.T) {
 }
 
 func TestReadyOnlyWithItsData(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for name, hintBytes := range map[string]int64{"hints": 0, "marks": 1, "lost disk": 0} {
 		t.Run(name, func(t *testing.T) {
 			withProbes(t, kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.HintBytes = hintBytes }}, func(c probed) {
@@ -185,6 +187,7 @@ func TestReadyOnlyWithItsData(t *testing.T) {
 }
 
 func TestJoinAndLeave(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	withProbes(t, kvtest.Options{Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 20_000 }}, func(c probed) {
 		c.fill(200)
 		c.Restart(3)
@@ -203,6 +206,7 @@ func TestJoinAndLeave(t *testing.T) {
 }
 
 func TestLossDoesNotTurnAllAway(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	withProbes(t, kvtest.Options{Loss: 0.05}, func(c probed) {
 		none := 0
 		for i := range 40 {

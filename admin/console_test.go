@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/web/itemjson"
 	"example.com/kvstore/kvtest"
 )
@@ -256,6 +257,7 @@ func TestBrowsingGivesEveryKeyOnce(t *testing.T) {
 }
 
 func TestBrowsingPausesALongSearch(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	withProbes(t, kvtest.Options{Nodes: 5, MinDelay: 150 * time.Millisecond}, func(c probed) {
 		db := c.Node(0).DB()
 		for batch := range 16 {

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/test/effort"
 )
 
 // These are the tests of what the root offers to this package.
@@ -82,6 +83,7 @@ func TestLoadOfARealProcess(t *testing.T) {
 }
 
 func TestSwapIntent(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	scenario(t, 3, func(w *world) {
 		epoch := w.status().Epoch
 		_, err := bridge.MemberOf(w.db()).SwapIntent(ctx, epoch, make([]byte, 4<<10+1))

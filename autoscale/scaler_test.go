@@ -263,6 +263,7 @@ func TestNarrowBandDoesNotFlap(t *testing.T) {
 }
 
 func TestDataCentresScaleApart(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	scenario(t, 3, func(w *world) {
 		w.policy.Max = 3
 		w.launch(Order{ID: "first", NodeID: "west", DataCenter: "west"})

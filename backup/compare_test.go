@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -39,6 +40,7 @@ func compare(c *kvtest.Cluster, bucket kvstore.Bucket, kv kvstore.KV) (found bac
 }
 
 func TestCompareRaisesNoAlarmUnderLoad(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	withArchive(t, func(c *kvtest.Cluster, bucket *kvtest.Bucket) {
 		putKeys(c, "k", 300, "a")
 		putKeys(c, "k", 100, "b")

@@ -19,6 +19,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -165,6 +166,7 @@ func TestIncrementalCopiesWhatIsNew(t *testing.T) {
 }
 
 func TestCrashHarmsNoEarlierBackup(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	s := newSite(t)
 	s.backUp(2)
 	s.write(50, 52)

@@ -9,11 +9,13 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
 // Undo takes no level, so its caller could not lower a default such as All.
 func TestUndoNeedsOnlyAMajority(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	withArchive(t, func(c *kvtest.Cluster, bucket *kvtest.Bucket) {
 		ctx := c.T.Context()
 		must := require.New(c.T)

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -81,6 +82,7 @@ func TestUndo(t *testing.T) {
 }
 
 func TestUndoCountersSetsMapsAndGroups(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, level := range []kvstore.Consistency{kvstore.Quorum, kvstore.One} {
 		// After five minutes the cluster has purged its tombstones.
 		for _, delay := range []time.Duration{0, 5 * time.Minute} {

@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -40,6 +41,7 @@ func putTogether(c *kvtest.Cluster, cl *client.Client, n int, opts ...kvstore.Pu
 }
 
 func TestBundles(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		require.Equal(t, []int{96, 0, 0}, putTogether(c, cl, 96, kvstore.IfAbsent))
@@ -208,6 +210,7 @@ func TestStrongCallsAreBundledUnlessTheirKeysAreHot(t *testing.T) {
 }
 
 func TestBundledAdditionsApplyAtMostOnce(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
 		// Each client uses each key once, so that all keys seem cold and different owners compete for them.
 		const clients, keys = 3, 96

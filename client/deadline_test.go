@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -53,6 +54,7 @@ func TestConditionalPutWithShortTimeoutLearnsItsOutcome(t *testing.T) {
 }
 
 func TestWriteThatReadsFirstLearnsItsOutcome(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for name, w := range map[string]struct {
 		configure func(int, *kvstore.Options)
 		write     func(context.Context, kvstore.KV, string) error

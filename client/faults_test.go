@@ -72,6 +72,7 @@ func TestRollingRestartAtNewAddresses(t *testing.T) {
 }
 
 func TestRollingRestartOverTCP(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	var nodes [3]*kvstore.DB
 	disks := []vfs.FS{vfs.NewMem(1), vfs.NewMem(2), vfs.NewMem(3)}
 	nodes[0] = open(t, kvstore.Options{FS: disks[0], GossipInterval: 100 * time.Millisecond})

@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/client"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/session"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/transport"
 	"example.com/kvstore/vclock"
@@ -67,6 +68,7 @@ func TestDeadlineByAnotherClock(t *testing.T) {
 
 // TestOddRequestsAreAnswered: all requests have one form, so any field may come with any.
 func TestOddRequestsAreAnswered(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	db := open(t, kvstore.Options{MaxRequest: time.Minute})
 	db.MeasureLatencies()
 	peer, random := rawPeer(t, db, transport.MuxConfig{AsClient: true}), rand.New(rand.NewPCG(1, 2))
@@ -99,6 +101,7 @@ func TestOddRequestsAreAnswered(t *testing.T) {
 }
 
 func TestMoreThanFitsAtOnce(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	cl := dial(t, open(t, kvstore.Options{MaxRequest: time.Minute}).Addr(), &client.Options{Timeout: time.Minute})
 	large := []byte(strings.Repeat("v", 1<<20))
 	var keys []string
@@ -201,6 +204,7 @@ func BenchmarkCalls(b *testing.B) {
 // TestLargeValuesAfterSmallOnes: a connection that has seen only small values asks for many at a
 // time, more than a call has room for. All arrive, in their order.
 func TestLargeValuesAfterSmallOnes(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	db := open(t, kvstore.Options{MaxRequest: time.Minute})
 	cl, large := dial(t, db.Addr(), &client.Options{Timeout: time.Minute}), strings.Repeat("v", 1<<20)
 	put(t, db, "small", "v")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/vclock"
 )
 
@@ -40,6 +41,7 @@ func reencoded(t testing.TB, s State) State {
 // TestEncodedMapAgreesWithDecoded applies the same steps to replicas that are never encoded, and to replicas that are
 // encoded at random moments.
 func TestEncodedMapAgreesWithDecoded(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for seed := range uint64(20) {
 		compareEncodedWithDecoded(t, seed, 3, 150)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -38,6 +39,7 @@ func (s *stalled) Write(b []byte) (int, error) {
 // TestSlowCallersTakeTurns: however many ask for large values, few have theirs at a time, all
 // get them in the end, and small values pass. Some of the keys are at other nodes.
 func TestSlowCallersTakeTurns(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const callers, keys, size, limit = 12, 4, 128 << 10, 512 << 10
 	kvtest.Run(t, 1, &kvtest.Options{Nodes: 5}, func(cl *kvtest.Cluster) {
 		cl.Settle()

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 )
 
 // events is a caller's end of GET /watch.
@@ -124,6 +125,7 @@ func TestWatchOutlastsPatience(t *testing.T) {
 
 // TestShutdownEndsWatches: also that of a caller who does not read, and at a server of the user's.
 func TestShutdownEndsWatches(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	db := open(t, nil)
 	for i := range 24 {
 		_, err := db.Put(t.Context(), fmt.Sprint("large/", i), make([]byte, 1<<20))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -125,6 +126,7 @@ func keepReading(t *testing.T, tree *Tree) {
 }
 
 func TestTransfersAreShortOnlyBesideLightCallers(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	writing := func(bytes int) func(*testing.T, *Tree) {
 		return func(t *testing.T, tree *Tree) {
 			keepCalling(t, func() error { return tree.Put(key(0), make([]byte, bytes)) })

@@ -132,6 +132,7 @@ func TestBudgetHolds(t *testing.T) {
 // TestCacheGivesWay requires that the cache shrinks while indexes and filters need
 // its room, and grows again when they do not.
 func TestCacheGivesWay(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	o, keys := manyTables(t, vfs.NewMem(1))
 	o.CacheBytes = 6 << 20
 	tree := open(t, o)

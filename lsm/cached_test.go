@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/defences"
 	"example.com/kvstore/lsm/internal/offheap"
 	"example.com/kvstore/lsm/vfs"
@@ -188,6 +189,7 @@ func (w *twins) run(t testing.TB) (fault string) {
 // order, flushes, compactions that purge, deadlines, and all of it in the middle
 // of reads too.
 func TestCachedTwin(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	runs := sized[uint64](1000, 30, 6)
 	var total Metrics
 	overlap := 0
@@ -378,6 +380,7 @@ func TestCacheOfDamage(t *testing.T) {
 
 // TestManyPurged purges more keys than are listed one by one. Exactly those keys must leave the cache.
 func TestManyPurged(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const keys, survivorEvery = maxInvalidatedTokens * 5 / 4, 20
 	tree := open(t, &Options{FS: vfs.NewMem(1), Slices: 1, pick: neverPick, Horizon: func(uint64) vclock.Dot {
 		return vclock.Dot{Stamp: math.MaxUint64}
@@ -544,6 +547,7 @@ func TestHandOverAll(t *testing.T) {
 // TestWarmBringsNothingBack removes keys before their neighbours are read, or in the middle
 // of that.
 func TestWarmBringsNothingBack(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const half = math.MaxUint64 / 2
 	remove := func(tree *Tree) {
 		for i := range warmKeys {

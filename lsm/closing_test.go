@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/offheap"
 	"example.com/kvstore/lsm/vfs"
@@ -22,6 +23,7 @@ import (
 // a read. The call holds that operation back until Close is as far as it gets
 // without it; it then succeeds or gives ErrClosed, and the directory is well.
 func TestCloseDuring(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	disk, _ := bottomDisk(t)
 	before := offheap.AllocatedBytes()
 	more := content{"more": "v", "and": "w"}

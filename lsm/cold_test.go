@@ -69,6 +69,7 @@ func bottomDisk(t testing.TB) (*vfs.Mem, content) {
 
 // TestCold tries every fault while tables move to the cold directory.
 func TestCold(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	disk, c := bottomDisk(t)
 	x := ordeal{
 		disk: disk, options: cooling,
@@ -480,6 +481,7 @@ func TestColdBottomOutage(t *testing.T) {
 
 // TestColdBottomSwitched: the option moves the bottoms that are there, and can be taken back.
 func TestColdBottomSwitched(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		o, c := tiered(vfs.NewMem(1)), content{}
 		for _, on := range []bool{false, true, false} {

@@ -24,6 +24,7 @@ import (
 // TestDeletedSpaceComesBack puts and deletes all keys. Nothing goes before the
 // horizon has passed, and next to nothing stays afterwards, without any write.
 func TestDeletedSpaceComesBack(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		var horizon atomic.Uint64
 		o := small(vfs.NewMem(1))
@@ -264,6 +265,7 @@ func requireRunsApart(t *testing.T, tree *Tree) {
 // TestPiecesUnderWrites: a tree that is filled, overwritten and half deleted has all that it should,
 // few runs and little waste, and no compaction was large. Pieces write hardly more than whole merges.
 func TestPiecesUnderWrites(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const keys, size = 2000, 500
 	written := map[uint64]uint64{}
 	for _, piece := range []uint64{testPiece, chunkBytes} {
@@ -416,6 +418,7 @@ func requireValues(t testing.TB, at string, c content, tree *Tree) {
 // only what was written since. That holds where most tokens are other nodes', and have no horizon.
 // Once it moves, all is merged.
 func TestUnprovenKeptApart(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const keys, since = 4000, 600
 	for _, piece := range []uint64{chunkBytes, testPiece} {
 		synctest.Test(t, func(t *testing.T) {

@@ -261,6 +261,7 @@ func TestAside(t *testing.T) {
 // TestDamagedLog flips bytes of the segments of a log: row S1. What is read is
 // right or refused, and what is left is a prefix of the batches.
 func TestDamagedLog(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sweep(t)
 	w := newWorkload(0)
 	w.disk = vfs.NewMem(1)

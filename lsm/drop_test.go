@@ -74,6 +74,7 @@ const quarter = uint64(1) << 62
 // TestDropRange tries every fault while a range is dropped that takes one slice
 // and half of the other, from tables, memtable and log.
 func TestDropRange(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	disk, c := damagedDisk(t, 60)
 	x := ordeal{
 		disk: disk, options: small,
@@ -91,6 +92,7 @@ func TestDropRange(t *testing.T) {
 
 // TestIngest tries every fault while records come in past the log.
 func TestIngest(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	disk, c := damagedDisk(t, 60)
 	more := content{}
 	for i := 150; i < 250; i++ {
@@ -173,6 +175,7 @@ func TestCloseDuringIngest(t *testing.T) {
 // TestDropAndRefill compares with a model: batches, sorted runs and dropped ranges
 // at random, with flushes, compactions and reopenings in between.
 func TestDropAndRefill(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	rounds := sized(300, 12, 4)
 	for seed := range uint64(rounds) {
 		random := rand.New(rand.NewPCG(seed, 3))
@@ -291,6 +294,7 @@ func TestDropIsAtomic(t *testing.T) {
 // TestDropRangeBesideCache: no reader finds a dropped record in the cache after another one
 // is gone.
 func TestDropRangeBesideCache(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const n = 100_000
 	o := small(vfs.NewMem(1))
 	o.CacheBytes, o.MemtableBytes = 64<<20, 4<<20
@@ -353,6 +357,7 @@ func (c content) outside(bits, k uint64) content {
 
 // TestDropRanges tries every fault: all ranges go or none.
 func TestDropRanges(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	disk, c := damagedDisk(t, 60)
 	x := ordeal{
 		disk: disk, options: small,
@@ -413,6 +418,7 @@ func incompressible(seed, n int) []byte {
 // TestTrim: the space of a fifth of each table comes back without further writes, also
 // after reopening and where no slice could be merged. Power cuts meanwhile lose nothing.
 func TestTrim(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, free := range []int64{1 << 30, 96 << 10} {
 		synctest.Test(t, func(t *testing.T) {
 			disk := vfs.NewMem(1)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
 )
@@ -48,6 +49,7 @@ func searchForMarker(fsys vfs.FS, dir string) (found []string) {
 }
 
 func TestEraseUnderWrites(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for name, configure := range map[string]func(*Options){
 		"synced":       func(*Options) {},
 		"asynchronous": func(o *Options) { o.Sync = SyncNever },
@@ -155,6 +157,7 @@ func TestEraseFailsIfTheHorizonKeepsARecord(t *testing.T) {
 }
 
 func TestEraseOnAFullVolume(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		v := fillVolume(t, func(n int) []byte {
 			if n == 0 {
@@ -175,6 +178,7 @@ func TestEraseOnAFullVolume(t *testing.T) {
 }
 
 func TestEraseUsesTheSpaceOfUnusedWALSegments(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		v := fillVolume(t, noise)
 		e := &erasure{t: v.tree}
@@ -195,6 +199,7 @@ func TestEraseUsesTheSpaceOfUnusedWALSegments(t *testing.T) {
 }
 
 func TestEraseWithDropsCheckpointsAndCrashes(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem(1)
 		var largestOutput atomic.Uint64

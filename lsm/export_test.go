@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/vfs"
@@ -128,6 +129,7 @@ func twoRuns(t testing.TB, keys int) (*Tree, content) {
 
 // TestImportKeepsRuns: a tree that is filled piece by piece gets one bottom, and is as large as the other.
 func TestImportKeepsRuns(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	from, c := twoRuns(t, 12000)
 	to := open(t, manyBlocks(vfs.NewMem(2)))
 	inBlocks := 0
@@ -167,6 +169,7 @@ func TestExportGoesOnInBlocks(t *testing.T) {
 
 // TestImportFaults tries every fault while blocks come in. A value never comes without its delete.
 func TestImportFaults(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	from, c := twoRuns(t, 900)
 	disk := vfs.NewMem(1)
 	require.NoError(t, open(t, manyBlocks(disk)).Close())

@@ -149,6 +149,7 @@ func editOnlyInPageCache(t testing.TB) {
 // TestFailedWrite lets the i-th change fail, for a sample of i, with an error
 // that is not the want of space.
 func TestFailedWrite(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	step := sized(1, 5, 23)
 	for i := 0; i < 400; i += step {
 		w := newWorkload(0)
@@ -169,6 +170,7 @@ func TestFailedWrite(t *testing.T) {
 // TestNoSpace fills the volume at a sample of operations. Writes are refused,
 // reads go on, and writes succeed again when there is room.
 func TestNoSpace(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	step := sized(1, 9, 45)
 	resumed, final := 0, 0
 	for i := 40; i < 400; i += step {

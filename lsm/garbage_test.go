@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
 )
@@ -40,6 +41,7 @@ func openWithHorizon(t *testing.T, sync SyncPolicy) *Tree {
 // TestGarbageUnderLoad: a few large values among many small ones go within a minute, though the
 // tree never comes to rest.
 func TestGarbageUnderLoad(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const large, size = 100, 40_000
 	for _, sync := range []SyncPolicy{SyncAlways, SyncNever} {
 		for _, how := range []string{"expired", "deleted", "overwritten"} {
@@ -97,6 +99,7 @@ func TestSmallGarbageStays(t *testing.T) {
 // TestClutterGoes: dead records that scans of a narrow range keep passing over are removed, although they
 // are a small part of the tree. Those that nobody scans stay.
 func TestClutterGoes(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const deleted = 1000
 	for _, sync := range []SyncPolicy{SyncAlways, SyncNever} {
 		for _, where := range []string{"memtable", "table"} {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
 )
@@ -56,6 +57,7 @@ func countGroup(t *testing.T, tree *Tree, name string) (values, tombstones int) 
 }
 
 func TestRemovedGroupFreesItsSpace(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const groupBytes = 12_000_000
 	for _, size := range []int{10_000, 500_000} {
 		for _, how := range []string{"deleted", "deleted before a restart", "dropped"} {
@@ -85,6 +87,7 @@ func TestRemovedGroupFreesItsSpace(t *testing.T) {
 
 // A sample that falls into a small deleted group must not conclude that the whole slice is garbage.
 func TestSmallDeletedGroupCausesNoCompaction(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		tree := openForGroups(t, vfs.NewMem(1), SyncAlways)
 		putUngrouped(t, tree, 2000, 5000)
@@ -99,6 +102,7 @@ func TestSmallDeletedGroupCausesNoCompaction(t *testing.T) {
 }
 
 func TestEstimatedKeysIncludeGroupInMemtable(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		tree := openForGroups(t, vfs.NewMem(1), SyncAlways)
 		putUngrouped(t, tree, 1000, 8000)
@@ -113,6 +117,7 @@ func TestEstimatedKeysIncludeGroupInMemtable(t *testing.T) {
 }
 
 func TestOutboxIsCompactedWithoutItsSlice(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const backlog, perSecond = 100, 50
 	for _, sync := range []SyncPolicy{SyncAlways, SyncNever} {
 		t.Run(fmt.Sprint(sync), func(t *testing.T) {

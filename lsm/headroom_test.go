@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
@@ -77,6 +78,7 @@ func fillUntilRefused(t *testing.T, tree *Tree, value func(n int) []byte) (n int
 
 // TestDeletingAsAdvisedMakesRoom deletes just as much as the error asks for, which is well below a tenth of the data.
 func TestDeletingAsAdvisedMakesRoom(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for name, value := range map[string]func(int) []byte{"incompressible": noise, "compressible": mostlyZeros} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -105,6 +107,7 @@ func TestDeletingAsAdvisedMakesRoom(t *testing.T) {
 // TestMassDeleteOfLongKeys deletes at full speed where a tombstone is as large as the record that it deletes.
 // The tombstones must not take the room for the merges that purge them.
 func TestMassDeleteOfLongKeys(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
 		for _, memtable := range []int64{512 << 10, 16 << 20} {
 			t.Run(fmt.Sprintf("%v/%d", policy, memtable), func(t *testing.T) {
@@ -172,6 +175,7 @@ func TestReleasedSegmentsGoToMerges(t *testing.T) {
 
 // TestFullVolumeMergesOneBottomAtATime has all slices worth a merge, each of which takes seconds and writes little.
 func TestFullVolumeMergesOneBottomAtATime(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	t.Run("by itself", func(t *testing.T) { testOneBottomAtATime(t, func(*Tree) error { return nil }) })
 	t.Run("for Compact", func(t *testing.T) {
 		testOneBottomAtATime(t, func(tree *Tree) error { return tree.Compact(context.Background()) })
@@ -236,6 +240,7 @@ func TestSegmentsLeaveRoomToFlush(t *testing.T) {
 
 // TestFlushGetsTheRoomFile has a flush fit only with more than the room file lends.
 func TestFlushGetsTheRoomFile(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		v := fillVolume(t, noise)
 		require.NoError(t, v.tree.Flush())
@@ -254,6 +259,7 @@ func TestFlushGetsTheRoomFile(t *testing.T) {
 // TestSlowMergeKeepsItsRoom checks that the room for merges is not taken back from a merge that is
 // using it. A nearly full volume is looked at every second, and a real merge takes longer than that.
 func TestSlowMergeKeepsItsRoom(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for name, c := range map[string]struct {
 		value        func(int) []byte
 		reserveSpent bool
@@ -314,6 +320,7 @@ func TestTrimsThatSurelyFitComeFirst(t *testing.T) {
 // TestReserveComesBack checks that the room for merges does not grow by what the reserve has given
 // to a slow flush.
 func TestReserveComesBack(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		v := fillVolume(t, noise)
 		require.NoError(t, v.tree.Flush())
@@ -333,6 +340,7 @@ func TestReserveComesBack(t *testing.T) {
 
 // TestRoomFileIsMadeAgain has an operator empty or delete the file, which looks useless.
 func TestRoomFileIsMadeAgain(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const name = "db/" + base.HeadroomName
 	for harm, do := range map[string]func(vfs.FS) error{
 		"deleted": func(disk vfs.FS) error { return disk.Remove(name) },
@@ -361,6 +369,7 @@ func TestRoomFileIsMadeAgain(t *testing.T) {
 
 // TestDeletedSystemRecordsMakeRoom fills a volume with records such as hints, which all have the same few tokens.
 func TestDeletedSystemRecordsMakeRoom(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem(1)
 		disk.SetCapacity(32 << 20)
@@ -436,6 +445,7 @@ func TestCloseGivesTheReserveToTheLog(t *testing.T) {
 
 // TestLazyWriterStaysWithinTheVolume writes at full speed until the volume is full, while the log waits for syncs.
 func TestLazyWriterStaysWithinTheVolume(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, size := range []int{8000, 300_000} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -563,6 +573,7 @@ func TestLogGoesOnInThePreparedSegment(t *testing.T) {
 
 // TestRoomFileLendsAgain fills the volume long after a loan, which has left the room file nearly as large as it should be.
 func TestRoomFileLendsAgain(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem(1)
 		disk.SetCapacity(16 << 20)

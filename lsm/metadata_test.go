@@ -17,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/manifest"
@@ -69,6 +70,7 @@ func manyTables(t *testing.T, fs vfs.FS) (o *Options, keys int) {
 // filters are 4 times all the memory that it may take, or whose tables are more than
 // may be open.
 func TestMetadataBounds(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sweep(t)
 	const readers = 4
 	before := offheap.AllocatedBytes()
@@ -279,6 +281,7 @@ func TestUpperFiltersOutrankTheCache(t *testing.T) {
 // TestGetWithLittle: what a get reads stays small when indexes and filters do not fit into memory,
 // or tables have no descriptor. The filters of upper runs are the last to go.
 func TestGetWithLittle(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const keys, upper, gets, size = 12_000, 3, 1000, 400
 	disk := vfs.NewMem(1)
 	options := func(fs vfs.FS) *Options {
@@ -357,6 +360,7 @@ func TestGetWithLittle(t *testing.T) {
 // TestFiltersShareMemory: with room for half of the filters, few tables are read in vain, no filter is
 // loaded again and again, and all are whole once there is room.
 func TestFiltersShareMemory(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const runs, keys, gets = 4, 20_000, 1000
 	tree := open(t, &Options{FS: vfs.NewMem(1), Sync: SyncNever, MemtableBytes: 8 << 20, CacheBytes: -1, Slices: 1, pick: neverPick})
 	defer func() { require.NoError(t, tree.Close()) }()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -142,6 +143,7 @@ func TestSpread(t *testing.T) {
 
 // TestStagger: the first memtable, and the one after a Flush, end early; the others are whole.
 func TestStagger(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const whole, early = 16 << 20, 12 << 20
 	tree := open(t, &Options{FS: vfs.NewMem(1), MemtableBytes: whole, Stagger: true, Random: func() uint64 { return whole - early }})
 	defer func() { require.NoError(t, tree.Close()) }()
@@ -458,6 +460,7 @@ func TestDebtAge(t *testing.T) {
 // TestNoRestBesideWriters: writers who take long to fill a memtable are busy all the same. Their
 // garbage is flushed only after half a minute, and at the usual pace.
 func TestNoRestBesideWriters(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := small(vfs.NewMem(1))
 		o.MemtableBytes = 64 << 20

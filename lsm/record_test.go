@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/vfs"
@@ -157,6 +158,7 @@ func numberless(b []byte) []byte {
 // the join of everything, although tombstones vanish (invariant I5). The space
 // is that of a search over models of the rules.
 func TestPurge(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	runs := sized[uint64](2000, 20, 5)
 	var purged uint64
 	for seed := range runs {
@@ -300,6 +302,7 @@ func requireLive(t testing.TB, m model, tree *Tree, seed uint64) {
 // TestJoinTooLarge joins versions that no table could hold together: the same one
 // stays whatever the order.
 func TestJoinTooLarge(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	tree := open(t, small(vfs.NewMem(1)))
 	large := func(actor uint64) Record {
 		b := vclock.Sibling{Dot: vclock.Dot{Stamp: 5, Actor: actor}, Value: make([]byte, MaxValueBytes/2)}

@@ -5,9 +5,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 func TestRareWritesCauseFewSamples(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for name, prepare := range map[string]func(*documentTree){
 		"plain":           func(*documentTree) {},
 		"one large value": func(d *documentTree) { d.put(documents, 1<<20, 0) },
@@ -32,6 +35,7 @@ func TestRareWritesCauseFewSamples(t *testing.T) {
 }
 
 func TestFewLargeValuesAreFreedUnderRareWrites(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const values, size = 16, 1 << 20
 	for _, how := range []string{"deleted", "shrunk", "expired"} {
 		runWithDocuments(t, how, func(t *testing.T, d *documentTree) {
@@ -58,6 +62,7 @@ func TestFewLargeValuesAreFreedUnderRareWrites(t *testing.T) {
 // TestFullVolumeCausesSample fills the volume from outside. No write follows, since puts are refused, but less garbage
 // is now worth a compaction.
 func TestFullVolumeCausesSample(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	runWithDocuments(t, "deleted", func(t *testing.T, d *documentTree) {
 		require.NoError(t, d.Compact(t.Context()))
 		time.Sleep(10 * time.Minute)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
@@ -410,6 +411,7 @@ func awaitLook(tree *Tree) {
 // there is: row S3. What is refused is refused with ErrNoSpace and did not happen;
 // with room everything goes on.
 func TestQuota(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sweep(t)
 	step := sized(1, 7, 41)
 	tried, refusals := 0, 0

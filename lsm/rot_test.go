@@ -214,6 +214,7 @@ func everyBit(t testing.TB, step int, s *specimen) {
 // that take what Close wrote last off the manifest: they do no harm. After a kill a
 // shorter log is what a crash may leave: it holds all groups before the cut.
 func TestEveryCut(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sweep(t)
 	everyCut(t, sized[int64](1, 1, 11), newSpecimen(t, false))
 	everyCut(t, sized[int64](1, 7, 11), newSpecimen(t, true))

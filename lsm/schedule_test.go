@@ -174,6 +174,7 @@ func (a *authors) order() (order []int) {
 // flushes, compactions of any runs and moves of the horizon. After each step the
 // tree shows what the join of everything shows.
 func TestSchedules(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	schedules(t, 0, sized[uint64](200_000, 1500, 200))
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
 )
@@ -75,6 +76,7 @@ func (d *documentTree) relativeSize() float64 {
 }
 
 func TestLightWritesCostLikeHeavyWrites(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for name, c := range map[string]struct {
 		burst int
 		pause time.Duration
@@ -100,6 +102,7 @@ func TestLightWritesCostLikeHeavyWrites(t *testing.T) {
 }
 
 func TestLightWritesStillFreeSpace(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for name, remove := range map[string]func(d *documentTree, i int){
 		"deleted": func(d *documentTree, i int) { require.NoError(d.t, d.Delete(key(i))) },
 		"shrunk":  func(d *documentTree, i int) { d.put(i, 1, 0) },
@@ -146,6 +149,7 @@ func TestLightWritesStillFreeSpace(t *testing.T) {
 }
 
 func TestFillingVolumeCompactsEarly(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	runWithDocuments(t, "light writes", func(t *testing.T, d *documentTree) {
 		forCompaction, _ := d.checkSpaceNow()
 		d.disk.SetCapacity(d.disk.Used() + forCompaction + documents*documentBytes*2/5)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -23,6 +24,7 @@ func putLarge(t *testing.T, tree *Tree, values, keys int) {
 }
 
 func TestShrinksAtRest(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	garbage := map[string]func(*testing.T, *Tree){
 		"overwritten": func(t *testing.T, tree *Tree) { putLarge(t, tree, 1200, 10) },
 		"deleted": func(t *testing.T, tree *Tree) {

@@ -45,6 +45,7 @@ func TestSmallWhileEmpty(t *testing.T) {
 // TestReserveGrows: the reserve has room for what is in memory, whatever that is, before
 // it is accepted.
 func TestReserveGrows(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
 		synctest.Test(t, func(t *testing.T) {
 			disk := vfs.NewMem(1)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
 )
@@ -165,6 +166,7 @@ func TestSubmit(t *testing.T) {
 
 // TestRaiseFormat tries every fault while the version is raised.
 func TestRaiseFormat(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	disk, c := damagedDisk(t, 60)
 	x := ordeal{
 		disk: disk, options: small, act: (*Tree).RaiseFormat,

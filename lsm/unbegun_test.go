@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/invariants"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/wal"
@@ -107,6 +108,7 @@ func nameEmptySegment(t *testing.T) (disk *vfs.Mem, c content, name string) {
 
 // TestEmptyFirstSegment opens such a disk. All is there, and the doubt that remains is told.
 func TestEmptyFirstSegment(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	disk, c, name := nameEmptySegment(t)
 	report, err := CheckFS(disk, "db")
 	require.NoError(t, err)
@@ -245,6 +247,7 @@ func requireOpensAtEachCut(t *testing.T, disk *vfs.Mem, c content) {
 
 // TestEmptyFirstSegmentWithEvidence opens what a restart on a full volume has left, where that shows that nothing is lost.
 func TestEmptyFirstSegmentWithEvidence(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for name, then := range map[string]aftermath{
 		"closed":                       {shed: true, closed: true},
 		"the released one has its end": {rotated: true},

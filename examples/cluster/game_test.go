@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // play starts a play, and makes these moves. play.test.js presses all buttons in a browser.
@@ -26,6 +28,7 @@ func play(t *testing.T, moves ...string) (r *program, addr string) {
 
 // Ctrl-C checks all keys, although the player has left no node that answers.
 func TestPlayEndsWithVerdict(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	r, addr := play(t, "n1/freeze", "n2/cut", "n3/kill")
 	status, answer := send(t, "POST", addr+"/play/nodes/n3/thaw", "")
 	require.Equal(t, http.StatusConflict, status)

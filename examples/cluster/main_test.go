@@ -107,6 +107,7 @@ func (r *program) requireNoProcess(t *testing.T) {
 }
 
 func TestTour(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	r := start(t, "-outage", "400ms")
 	status := r.exit()
 	printed := strings.Join(r.lines, "\n")
@@ -126,6 +127,7 @@ func TestTour(t *testing.T) {
 
 // Ctrl-C in the middle of the load ends everything in good order.
 func TestInterrupt(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	if runtime.GOOS == "windows" {
 		t.Skip("no process can send another one a Ctrl-C here")
 	}
@@ -141,6 +143,7 @@ func TestInterrupt(t *testing.T) {
 // When the parent is killed nobody is left to end the nodes: they see it
 // themselves.
 func TestParentKilled(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	r := start(t, "-outage", "1m")
 	r.until(t, "read all")
 	require.NoError(t, r.cmd.Process.Kill())

@@ -17,6 +17,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/replica"
@@ -247,6 +248,7 @@ func FuzzArchive(f *testing.F) {
 }
 
 func TestLargeValuesAreFoldedInLittleMemory(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	l, value := newLone(t), make([]byte, 2<<20)
 	var tails []*Upload
 	for i := range int64(SegmentsPerCompaction) {

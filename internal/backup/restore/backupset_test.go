@@ -159,6 +159,7 @@ func TestCheckEmptiedNode(t *testing.T) {
 
 // While data moves the old owners count, and the joiner does not.
 func TestCheckDuringMove(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	o := &kvtest.Options{Nodes: 3, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 100 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		s := &shelf{c: c, disk: vfs.NewMem(1)}

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -37,6 +38,7 @@ func (s *shelf) takeIncremental(node int) string {
 // The last backup of a member that has left stays among those of the others. It brings back no key
 // whose tombstone they have purged since, and Before finds the night when that key was there.
 func TestIncrementalOfFormerMember(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	withShelf(t, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster, s *shelf) {
 		keys := []string{"a", "b", "c", "d", "e", "f"}
 		for _, key := range append(keys, "kept") {

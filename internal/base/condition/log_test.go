@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 var down = NewWarning("down", "is down", "is up", errors.New("start it")).ForMember("n1")
@@ -49,6 +51,7 @@ func TestFlappingIsOneEpisode(t *testing.T) {
 }
 
 func TestChangedAdviceIsLoggedEverMoreRarely(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for format, want := range map[string]int{"%ds behind": 1, "start n%d": 13} {
 		require.Len(t, observeDay(func(second int) (Condition, bool) {
 			return NewWarning("down", "down", "up", fmt.Errorf(format, second)), true

@@ -10,12 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
 // TestSimServiceReturnsAfterDipInIOPS has callers try three times, which is more than the volumes can serve.
 func TestSimServiceReturnsAfterDipInIOPS(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const keys, callsPerSecond = 2000, 70
 	var volumes [3]sim.ThrottledDisk
 	throttle := func(iops int) {

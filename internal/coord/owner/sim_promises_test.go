@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -38,6 +39,7 @@ func TestSimEndedBallotIsNoRival(t *testing.T) {
 
 // TestSimSweepSparesTheDisk has promises for more keys than memory holds.
 func TestSimSweepSparesTheDisk(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const keys = 2000
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 2 << 20 }}
 	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {

@@ -58,6 +58,7 @@ func TestSimHints(t *testing.T) {
 // and again, and that the node they are for does, in the middle of the replay. What
 // a fallback was asked to keep is there too.
 func TestSimHintsSurvive(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {

@@ -31,10 +31,12 @@ func ChooseByLevel[T any](plain, thorough, torture T) T {
 // than half a second even in their smallest form.
 func SkipInQuickRun(t testing.TB) {
 	t.Helper()
-	if !IsThoroughRun() && !IsAnyFlagSet("test.run", "seeds", "seed") {
+	if isQuickRun() {
 		t.Skip("a long test; runs with -run or KVSTORE_THOROUGH=1")
 	}
 }
+
+func isQuickRun() bool { return !IsThoroughRun() && !IsAnyFlagSet("test.run", "seeds", "seed") }
 
 // IsAnyFlagSet reports whether any of the named flags was set on the command line. Name kvtest's flags without their
 // "kvtest." prefix.
