@@ -12,13 +12,13 @@ peer_tags=-tags=peers,dragonboat,pebblegozstd
 tool_gc=400
 
 # These flags speed up the builds:
-# - DWARF is omitted, because CI uses no debugger and stack traces do not need it.
+# - DWARF and symbol tables are omitted, because CI uses no debugger and stack traces do not need them.
 # - -toolexec sets GOGC for the tools only, so the tests keep their own value.
 # - The go command runs one compiler per core, and each takes a sixth less time with a single thread.
 # - -trimpath lets clones in other directories, and builds of released versions, share the build cache.
 # - Large test and benchmark dependencies are not optimised, which would take longer than they run.
 if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
-	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=$tool_gc GOMAXPROCS=1'"
+	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false -ldflags=-s '-toolexec=env GOGC=$tool_gc GOMAXPROCS=1'"
 	for library in github.com/{redis,cockroachdb,nats-io,lni,jackc} go.etcd.io; do
 		GOFLAGS+=" '-gcflags=$library/...=-N -l -dwarf=false'"
 	done
@@ -72,9 +72,9 @@ longest_first() {
 	awk '$0 == "./lsm" {print; next} {rest = rest $0 "\n"} END {printf "%s", rest}'
 }
 
-# tagged lists the packages whose set of files depends on the invariants or replayable build tag, given the system tag.
+# tagged lists the packages whose set of files depends on the build tag $1, given the system tag.
 tagged() {
-	packages_with '^//go:build ([^|]*invariants|.*replayable)' "$tags" ./...
+	packages_with "^//go:build (.* && )?!?$1" "-tags=system,$1" ./...
 }
 
 # on_all_cores calls the function $1 once per input line, with the line's words as arguments. It runs one call per

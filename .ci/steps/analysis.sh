@@ -24,7 +24,16 @@ step_workflows() {
 
 step_vet() {
 	show go vet ./...
-	show go vet "$tags,replayable" $(tagged)
+	analyse_tagged go vet
+}
+
+# analyse_tagged runs the analyser $@ on the code behind build tags. It sets one tag at a time, because both together
+# would compile and analyse the whole store again.
+analyse_tagged() {
+	local tag
+	for tag in invariants replayable; do
+		show "$@" "-tags=system,$tag" $(tagged "$tag")
+	done
 }
 
 step_staticcheck() {
@@ -34,14 +43,26 @@ step_staticcheck() {
 	trap "rm -rf '$bin'" EXIT
 	show go build -C tools -o "$bin/staticcheck" honnef.co/go/tools/cmd/staticcheck
 	show "$bin/staticcheck" -tags=system ./...
-	show "$bin/staticcheck" "$tags,replayable" $(tagged)
+	analyse_tagged "$bin/staticcheck"
 	for module in $(modules); do
-		if has_packages "$module"; then
-			echo "in $module:"
+		has_packages "$module" || continue
+		echo "in $module:"
+		if [[ $module == ./bench ]] && ! peers_changed; then
+			staticcheck_without_peers "$bin/staticcheck"
+		else
 			(cd "$module" && show "$bin/staticcheck" "$peer_tags" ./...)
 		fi
 	done
 }
+
+# staticcheck_without_peers runs the program $1 on bench. In the packages that have code for other databases, it
+# allows unused names, since that code may use them.
+staticcheck_without_peers() (
+	with_peers=$(peer_packages)
+	cd bench
+	show "$1" -checks=inherit,-U1000 $with_peers
+	show "$1" $(packages_with '^package ' ./... | grep -vxF "$with_peers")
+)
 
 # step_imports checks the import graph, the banned calls and the list of dependencies.
 step_imports() {

@@ -2,24 +2,18 @@
 
 # step_simulation runs the full TestSim* tests, which run whole clusters in simulated time. A simulation is
 # single-threaded, so each gets its own process. The use-after-free test runs here because it also needs the
-# invariants tag. The seeded bugs test the checkers, not the store, so they run only with CI_WHOLE.
+# invariants tag, as do the seeded bugs. Those of the Paxos search run only if its code has changed.
 step_simulation() {
-	local package test status=0 defaults=./contrib/resp/internal/defaults
-	local seeded='Defences$|^TestSeededBugs$' others=(./lsm/internal/offheap) left_out=^$
-	if [[ $CI_WHOLE ]]; then
-		others+=(./lsm ./internal/{paxos,watch/integration})
-	else
-		left_out=$seeded
+	local packages package test status=0 seeded='Defences$|^TestSeededBugs$'
+	packages="./lsm ./lsm/internal/offheap ./contrib/resp/internal/defaults"
+	packages+=" $(packages_with '^func Test(Sim[A-Z]|SeededBugs)' ./...)"
+	if package_changed ./internal/paxos; then
+		packages="./internal/paxos $packages"
 	fi
 	make_work
-	for package in $(printf '%s\n' "${others[@]}" $defaults $(packages_with '^func TestSim[A-Z]' ./...) | awk '!seen[$0]++'); do
-		if [[ $package == ./internal/test/simulation || $package == "$defaults" ]]; then # Make failing seeds reproducible.
-			show tools/replayable.sh "$in_place" -c -ldflags=-w -o "$(binary "$package")" "$package"
-		else
-			show go test -c -vet=off -ldflags=-w "$tags" -o "$(binary "$package")" "$package"
-		fi
-		"$(binary "$package")" -test.list "^TestSim[A-Z]|^TestStaleAccess\$|$seeded" |
-			awk -v package="$package" -v left_out="$left_out" '$0 !~ left_out {print package, $0}' >>"$work/tests"
+	for package in $packages; do
+		build_simulation "$package"
+		"$(binary "$package")" -test.list "^TestSim[A-Z]|^TestStaleAccess\$|$seeded" | sed "s|^|$package |" >>"$work/tests"
 	done
 	echo "+ $(wc -l <"$work/tests") tests, $cores at a time, with -seeds=$SEEDS"
 	on_all_cores simulate <"$work/tests" || status=1
@@ -29,6 +23,23 @@ step_simulation() {
 	return "$status"
 }
 
+# build_simulation compiles the tests of the package $1. All clusters use the replayable runtime, so that the store is
+# compiled only once.
+build_simulation() {
+	local output=(-c -o "$(binary "$1")" "$1")
+	case $1 in
+	./lsm*) # These tests run in real time, and need a runtime that preempts goroutines.
+		show go test -vet=off "$tags" "${output[@]}"
+		;;
+	./internal/test/simulation | ./contrib/*)
+		show tools/replayable.sh "$in_place" "${output[@]}"
+		;;
+	*) # The replayable tag would suspend garbage collection, which long scenarios need.
+		show tools/replayable.sh "$in_place" "$tags" "${output[@]}"
+		;;
+	esac
+}
+
 # simulate runs the test $2 of the package $1, and keeps its log beside the binary.
 simulate() {
 	local seeds=
@@ -36,7 +47,7 @@ simulate() {
 	TestSimCountsTakenOver) seeds=-seeds=$(((SEEDS + 3) / 4)) ;; # Each seed runs six fault storms.
 	TestSimEverything | TestSimService) seeds=-seeds=$((SEEDS * 20)) ;; # TestSimService runs one scenario per seed.
 	TestSimDefaults) seeds=-seeds=$((SEEDS * 30)) ;;
-	TestSimMoves | TestSimBallotsThatLose) seeds=-seeds=$((SEEDS * 2)) ;;
+	TestSimMoves | TestSimCounter | TestSimBallotsThatLose) seeds=-seeds=$((SEEDS * 2)) ;;
 	TestSim*) seeds=-seeds=$SEEDS ;;
 	esac
 	cd "$1"

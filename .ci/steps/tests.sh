@@ -6,25 +6,49 @@ step_nested() {
 	show go mod download -C contrib/s3 # TestTutorial runs "go mod tidy" offline.
 	for module in $(modules); do
 		echo "in $module:"
-		if has_packages "$module"; then
+		has_packages "$module" || continue
+		if [[ $module == ./bench ]] && peers_changed; then
 			show go vet -C "$module" "$peer_tags" ./...
-			show go test -C "$module" -vet=off -count=1 -timeout 15m ./...
+		else
+			show go vet -C "$module" ./...
 		fi
+		show go test -C "$module" -vet=off -count=1 -timeout 15m ./...
 	done
 	show go mod verify -C tools
 }
 
-# The long tests of these packages search the states of models or small data structures that rarely change. CI skips
-# those tests unless CI_WHOLE is set.
+# The long tests of these packages search the states of models or small data structures that rarely change. CI runs
+# those tests if their code has changed since the last release.
 searched='^./(crdt|gossip|merkle|replica|ring|topology|internal/(check|paxos|test/scaletest))$'
 
-# step_thorough runs in full the tests that a plain `go test` only samples: every crash point of the engine, the long
-# tests and the rolling upgrade. CI_WHOLE adds the packages in $searched.
+# beyond_quick matches the files of tests that a plain `go test` omits or only samples.
+beyond_quick='effort\.(ChooseByLevel|SkipInQuickRun|SkipUnlessSystemRun|IsThoroughRun)|^//go:build .*system'
+
+# step_thorough runs those tests in full: the whole-system tests, every crash point of the engine, the long tests, the
+# state searches and the rolling upgrade. The simulations and the counts of costs have their own steps.
 step_thorough() {
-	local packages
-	packages=$(packages_with 'effort\.(ChooseByLevel|SkipInQuickRun|IsThoroughRun)' ./... | longest_first)
-	[[ $CI_WHOLE ]] || packages=$(grep -vE "$searched" <<<"$packages")
-	show env KVSTORE_THOROUGH=1 go test -vet=off -count=1 -timeout 20m -skip "^TestSim[A-Z]|$cost_tests" $packages
+	local packages package full=() unchanged=() status=0
+	local test=(go test -vet=off -count=1 -timeout 40m -skip "^TestSim[A-Z]|$cost_tests")
+	packages=$(packages_with "$beyond_quick" ./... | longest_first)
+	for package in $packages; do
+		if [[ $package =~ $searched ]] && ! package_changed "$package"; then
+			unchanged+=("$package")
+		else
+			full+=("$package")
+		fi
+	done
+	show env KVSTORE_THOROUGH=1 "${test[@]}" "${full[@]}" || status=1
+	if ((${#unchanged[@]} > 0)); then
+		echo 'These packages have not changed since the last release, so their long tests are skipped:'
+		show "${test[@]}" "${unchanged[@]}" || status=1
+	fi
+	return "$status"
+}
+
+# step_system runs the README's command for the whole-system tests. A run of all steps omits it, because thorough,
+# simulation and test cover its tests.
+step_system() {
+	show go test -tags=system -vet=off -count=1 -timeout 20m $CI_ONLY
 }
 
 cost_tests='^Test(Path|Hint)Cost$'
@@ -35,7 +59,8 @@ step_costs() {
 	show go test -vet=off -count=1 -run "$cost_tests" ./internal/test/nodetest
 }
 
-# step_test runs the test command from the README. It runs last, so that its results end the log.
+# step_test runs the README's command for the quick tests. It runs last, so that its results end the log.
 step_test() {
+	[[ $CI_ONLY != ./... ]] || GOFLAGS=${GOFLAGS// -tags=system/} # CI_ONLY may name whole-system packages.
 	show go test -vet=off -count=1 -timeout 10m $CI_ONLY
 }

@@ -27,7 +27,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: 1.26.x
           cache-dependency-path: "**/go.sum"
       - uses: actions/setup-node@v5
         with:
@@ -35,7 +35,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - name: Short steps
         if: github.event_name == 'push' || github.event_name == 'pull_request'
-        run: bash .ci/run format workflows vet imports cross staticcheck released costs test
+        run: bash .ci/run install format workflows vet imports cross staticcheck released nested system costs test
       - name: All steps
         if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
         run: bash .ci/run
@@ -57,6 +57,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: 1.26.x
       - run: go test -tags=system ./...
         shell: bash
