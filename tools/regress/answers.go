@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 )
 
 // An exchange is one call of a sequence, with its answer and the state in which it left its key.
@@ -30,16 +31,33 @@ func compareAnswers(ctx context.Context, before, after simulator, seed uint64) (
 	return differences, nil
 }
 
-// firstDifference stops at the first call that differs, because later differences may follow from it.
+// firstDifference returns the first call that differs, with the later ones linked to it. If the key's state already
+// differed before a call, the title gives both states.
 func firstDifference(was, now []exchange) (d difference, ok bool) {
-	state := "absent"
+	var head difference
+	last := &head
+	var history []string
+	oldState, newState := "absent", "absent"
 	for i, old := range was {
+		outcome := old.outcome()
 		if old != now[i] {
-			d.title = fmt.Sprintf("%s on %s: was %s; now %s", old.Call, state, old.outcome(), now[i].outcome())
-			return d, true
+			outcome = fmt.Sprintf("was %s; now %s", outcome, now[i].outcome())
 		}
-		d.details = append(d.details, fmt.Sprintf("tick %d: %s: %s", i, old.Call, old.outcome()))
-		state = old.State
+		changesState := old.State != oldState || now[i].State != newState
+		if old.Answer != now[i].Answer || old.State != now[i].State && changesState {
+			state := oldState
+			if newState != oldState {
+				state += " (now " + newState + ")"
+			}
+			last.next = &difference{title: fmt.Sprintf("%s on %s: %s", old.Call, state, outcome), details: slices.Clone(history)}
+			last = last.next
+		}
+		history = append(history, fmt.Sprintf("tick %d: %s: %s", i, old.Call, outcome))
+		oldState = old.State
+		newState = now[i].State
 	}
-	return difference{}, false
+	if head.next == nil {
+		return difference{}, false
+	}
+	return *head.next, true
 }

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -187,15 +188,27 @@ func isInternalImport(importPath string) bool {
 	return strings.Contains(importPath, "/internal/")
 }
 
+// Package effort decides when a test runs, but not what it expects. So neither it nor its skips count as edits.
+const effortDir = "internal/test/effort"
+
+var skipOrBlankLine = regexp.MustCompile(`(?m)^(\t+effort\.Skip\w+\(.*\)( +//.*)?)?\n`)
+
+func hasDeclaration(file, text []byte) bool {
+	return bytes.Contains(file, text) || bytes.Contains(skipOrBlankLine.ReplaceAll(file, nil), skipOrBlankLine.ReplaceAll(text, nil))
+}
+
 func (p *pruner) markEdited() {
 	editedData := map[string]bool{}
 	for _, d := range p.declarations {
 		dir := path.Dir(d.file)
+		if dir == effortDir {
+			continue
+		}
 		if _, known := editedData[dir]; !known {
 			editedData[dir] = p.hasEditedFile(path.Join(dir, "testdata"))
 		}
 		text := p.textOf(d.node.Pos(), d.node.End())
-		if editedData[dir] && bytes.Contains(text, []byte("testdata")) || !bytes.Contains(p.read(p.src.after, d.file), text) {
+		if editedData[dir] && bytes.Contains(text, []byte("testdata")) || !hasDeclaration(p.read(p.src.after, d.file), text) {
 			d.mark(edited)
 		}
 	}

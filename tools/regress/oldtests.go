@@ -77,7 +77,7 @@ func runOldTestsOfModule(ctx context.Context, src sources, tree, module string, 
 		dir := path.Clean("." + strings.TrimPrefix(f.pkg, strings.TrimSpace(rootPath)))
 		title := strings.TrimSpace("test: " + dir + " " + f.test)
 		switch {
-		case found.excuse(title):
+		case found.excuse(difference{title: title}):
 		case f.test == "":
 			found.add(title, excerpt(f.output))
 		case passes(ctx, filepath.Join(tree, dir), f.test, 3):

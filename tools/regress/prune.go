@@ -44,13 +44,14 @@ type importUse struct {
 func prune(ctx context.Context, src sources, tree, module string, onlyEdited bool) (selection, error) {
 	p := &pruner{tree: tree, src: src, files: token.NewFileSet(), imports: map[token.Pos]*importUse{}, contents: map[string][]byte{}}
 	loaded, err := packages.Load(&packages.Config{
-		Context:   ctx,
-		Dir:       filepath.Join(tree, module),
-		Mode:      packages.LoadAllSyntax,
-		Env:       append(os.Environ(), "CGO_ENABLED=0"),
-		Tests:     true,
-		Fset:      p.files,
-		ParseFile: p.parse,
+		Context:    ctx,
+		Dir:        filepath.Join(tree, module),
+		Mode:       packages.LoadAllSyntax,
+		Env:        append(os.Environ(), "CGO_ENABLED=0"),
+		BuildFlags: []string{systemTag},
+		Tests:      true,
+		Fset:       p.files,
+		ParseFile:  p.parse,
 	}, "./...")
 	if err != nil {
 		return selection{}, err

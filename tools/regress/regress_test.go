@@ -32,7 +32,11 @@ func TestIntendedDifferencesAreInTheUpgradeNotes(t *testing.T) {
 }
 
 func TestMalformedDifferencesAreRefused(t *testing.T) {
-	for _, line := range []string{"0.7.0 | test: x", "0.7.0 | test: x | ", "last | test: x | why", "0.7.0 | ( | why"} {
+	for _, line := range []string{
+		"0.7.0 | test: x", "0.7.0 | test: x | ", "last | test: x | why", "0.7.0 | ( | why",
+		"0.7.0 | traffic: x | why", "0.7.0 | traffic: x | why | 2", "0.7.0 | traffic: x | why | Inf times + 0",
+		"0.7.0 | traffic: x | why | 2 times + 1 MiB", "0.7.0 | test: x | why | 2 times + 0",
+	} {
 		if _, err := parseIntended(line); err == nil {
 			t.Errorf("%q was accepted", line)
 		}
@@ -78,6 +82,8 @@ func TestCompareTraffic(t *testing.T) {
 		{"unlucky", reporting(usual, costly), reporting(costly, usual), nil},
 		{"one failure", reporting(usual), reporting(figures{"failures": 1}), []string{"failures in s"}},
 		{"dearer because calls succeed", reporting(figures{"failures": 50}), reporting(costly), nil},
+		{"allocates", reporting(usual), reporting(figures{"allocated bytes": 50e6}), []string{"allocated bytes in s"}},
+		{"takes space", reporting(usual), reporting(figures{"peak disk bytes": 50e6}), []string{"peak disk bytes in s"}},
 		{"crash", reporting(usual), crash, []string{"the simulation fails"}},
 	} {
 		differences, err := compareTraffic(t.Context(), test.before, test.after, 1)
@@ -100,6 +106,83 @@ func TestFirstDifferenceSeesAnExpiry(t *testing.T) {
 	d, _ := firstDifference(was, []exchange{was[0], {"Update()", "ok", "b"}})
 	if want := "Update() on a until tick 3: was ok, then b until tick 3; now ok, then b"; d.title != want {
 		t.Errorf("got %q, want %q", d.title, want)
+	}
+}
+
+// countRegressions judges a difference by the real intended.txt.
+func countRegressions(t *testing.T, release, part string, d difference) int {
+	list, err := parseIntended(intendedText)
+	must(t, err)
+	found := newFindings(t.Output(), list, release)
+	found.addSimulated(part, 1, &d)
+	return found.summarize()
+}
+
+func TestDoubledFailuresOfALockAreARegression(t *testing.T) {
+	overloadedLock := func(failures float64) simulator {
+		return func(_ context.Context, _ string, _ uint64, _ int, report any) error {
+			const scenario = "locks hold=50ms slow-holders=0 ttl=10s burst=4 utilization=2.5 client=true disturbance=none"
+			*report.(*trafficReport) = trafficReport{Scenario: scenario, Figures: figures{"failures": failures}}
+			return nil
+		}
+	}
+	for _, test := range []struct {
+		release  string
+		was, now float64
+		want     int
+	}{
+		{"0.7.0", 40, 46, 0},
+		{"0.7.0", 40, 80, 1},
+		{"0.7.0", 10, 20, 1},
+		{"0.8.0", 40, 46, 1},
+		{"0.8.0", 40, 80, 1},
+	} {
+		differences, err := compareTraffic(t.Context(), overloadedLock(test.was), overloadedLock(test.now), 1)
+		must(t, err)
+		if len(differences) != 1 || countRegressions(t, test.release, "traffic", differences[0]) != test.want {
+			t.Errorf("%+v: wrong verdict on %+v", test, differences)
+		}
+	}
+}
+
+func TestSequenceContinuesAfterAnIntendedDifference(t *testing.T) {
+	was := []exchange{
+		{"Set.Add(x, TTL, 1.8s)", "ok", "set [x] until tick 4"},
+		{"Set.Remove(x)", "ok", "absent"},
+		{"Set.Contains(x)", "false", "absent"},
+		{"Set.Add(y, TTLIfNone, 40.2s)", "ok", "set [y] until tick 103"},
+	}
+	for refilled, want := range map[string]int{"set [y] until tick 103": 0, "set [y] until tick 4": 1} {
+		now := slices.Clone(was)
+		now[1].State = "empty set until tick 4"
+		now[2].State = "empty set until tick 4"
+		now[3].State = refilled
+		d, _ := firstDifference(was, now)
+		if got := countRegressions(t, "0.7.0", "answers", d); got != want {
+			t.Errorf("%s: %d regressions, want %d", refilled, got, want)
+		}
+	}
+}
+
+func TestTagsAndSkipsAreNotEdits(t *testing.T) {
+	const tag = "//go:build system || invariants\n\n"
+	const header = "package store\n\nimport \"testing\"\n\n"
+	src := writeSources(t, map[string]string{
+		"after/go.mod":           "module store\n\ngo 1.26\n",
+		"after/store.go":         "package store\n",
+		"before/slow_test.go":    header + "func TestSlow(t *testing.T) {\n\tt.Log()\n}\n",
+		"after/slow_test.go":     tag + header + "func TestSlow(t *testing.T) {\n\teffort.SkipInQuickRun(t)\n\n\tt.Log()\n}\n",
+		"before/removed_test.go": tag + header + "func TestRemoved(t *testing.T) { t.Fail() }\n",
+	})
+	tree, err := mixVersions(src)
+	must(t, err)
+	s, err := prune(t.Context(), src, tree, ".", true)
+	must(t, err)
+	if s.chosen != 1 || s.unedited != 1 {
+		t.Errorf("want only TestRemoved to be chosen, got %+v", s)
+	}
+	if passes(t.Context(), tree, "TestRemoved", 1) {
+		t.Error("the test with the tag did not run")
 	}
 }
 

@@ -21,6 +21,10 @@ type comparison func(ctx context.Context, before, after simulator, seed uint64) 
 type difference struct {
 	title   string
 	details []string
+	// was and now are the medians of a figure of the traffic.
+	was, now float64
+	// next is the following difference of a sequence of calls. It matters only if this one is intended.
+	next *difference
 }
 
 var comparisons = map[string]comparison{"traffic": compareTraffic, "answers": compareAnswers}
@@ -65,7 +69,7 @@ func compareSeeds(ctx context.Context, part string, before, after simulator, fou
 				return fmt.Errorf("the old version fails in %s: %w", replayCommand(part, seed), err)
 			}
 			for _, d := range differences {
-				found.add(part+": "+d.title, append(d.details, replayCommand(part, seed))...)
+				found.addSimulated(part, seed, &d)
 			}
 			return nil
 		})

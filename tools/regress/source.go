@@ -116,9 +116,12 @@ func lastReleaseOf(ctx context.Context, version string) (string, error) {
 	return "", fmt.Errorf("cannot compare with %q; name a release or a commit of this clone, from %s on", version, oldestRelease)
 }
 
+// systemTag adds the tests of whole systems, which a plain "go test" leaves out.
+const systemTag = "-tags=system"
+
 // goTest runs "go test". With -trimpath, temporary trees share the build cache with each other and with earlier runs.
 func goTest(ctx context.Context, dir string, args ...string) (stdout string, err error) {
-	return run(ctx, dir, "go", append([]string{"test", "-trimpath", "-vet=off"}, args...)...)
+	return run(ctx, dir, "go", append([]string{"test", "-trimpath", "-vet=off", systemTag}, args...)...)
 }
 
 // run returns the standard output of a command even if it fails. The error includes the standard error.

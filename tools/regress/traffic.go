@@ -32,6 +32,8 @@ var tolerances = []tolerance{
 	{figure: "disk operations", factor: 1.3, amount: 100, isCost: true},
 	{figure: "bytes read", factor: 1.3, amount: 1 << 20, isCost: true},
 	{figure: "bytes written", factor: 1.3, amount: 100 << 10, isCost: true},
+	{figure: "allocated bytes", factor: 1.3, amount: 8 << 20, isCost: true},
+	{figure: "peak disk bytes", factor: 1.5, amount: 8 << 20, isCost: true}, // The log is preallocated in large steps.
 }
 
 func (t tolerance) isExceeded(was, now float64) bool { return now > was*t.factor+t.amount }
@@ -100,8 +102,8 @@ func (t tolerance) isWorse(was, now map[string]float64) bool {
 }
 
 func (t tolerance) describe(was, now runs) difference {
-	d := difference{title: t.figure + " in " + now[0].Scenario}
-	d.details = append(d.details, fmt.Sprintf("was %.0f, now %.0f (medians of %d runs)", was.median(t.figure), now.median(t.figure), len(was)))
+	d := difference{title: t.figure + " in " + now[0].Scenario, was: was.median(t.figure), now: now.median(t.figure)}
+	d.details = append(d.details, fmt.Sprintf("was %.0f, now %.0f (medians of %d runs)", d.was, d.now, len(was)))
 	if !t.isCost && now[0].FirstError != "" {
 		d.details = append(d.details, "first error: "+now[0].FirstError)
 	}

@@ -157,6 +157,39 @@ func drawMixture(d *drawer) pattern {
 	}
 }
 
+// drawCreations creates new keys with a condition, at the start of each partition of cutOffNodesInTurn.
+func drawCreations(d *drawer) pattern {
+	return pattern{
+		name: "creations",
+		load: load{callers: d.number("burst", 100, 200), every: cutOffEvery, within: cutOffTime, rounds: cutOffCount},
+		setUp: onlyServe(func(r *request) error {
+			_, err := r.db.Put(r.ctx, "orders/"+r.id, r.value(100), kvstore.IfAbsent)
+			return err
+		}),
+	}
+}
+
+// drawOverwrites slowly rewrites the documents of a small store, for long enough that its log reaches its full size.
+func drawOverwrites(d *drawer) pattern {
+	const documentBytes = 20_000
+	documents := d.number("documents", 600, 700)
+	key := prefixed("documents/")
+	serve := func(r *request) error {
+		_, err := r.db.Put(r.ctx, key(r.pick(documents)), r.value(documentBytes))
+		return err
+	}
+	return pattern{
+		name:        "overwrites",
+		load:        perSecond(2, documents/2),
+		memoryBytes: 1 << 30, // The largest segment of the log grows with the memory.
+		setUp: func(w *world) workload {
+			w.fill(key, documents, documentBytes)
+			time.Sleep(2 * time.Minute) // The log must have shrunk after the fill.
+			return workload{serve: serve}
+		},
+	}
+}
+
 func onlyServe(serve func(*request) error) func(*world) workload {
 	return func(*world) workload { return workload{serve: serve} }
 }

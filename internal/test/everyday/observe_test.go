@@ -3,15 +3,19 @@
 package everyday
 
 import (
+	"context"
 	"encoding/json"
 	"flag"
 	"os"
+	"runtime"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/lsm/vfs"
 )
 
 var (
@@ -48,6 +52,9 @@ func (w *world) observeTraffic() map[string]float64 {
 	w.messages.Store(0)
 	w.disks.operations.Store(0)
 	w.disks.readBytes.Store(0)
+	stopSampling := w.sampleDiskSpace()
+	defer stopSampling()
+	allocatedBefore := allocatedBytes()
 	f := w.measure(func() {
 		var traffic sync.WaitGroup
 		defer traffic.Wait()
@@ -64,6 +71,39 @@ func (w *world) observeTraffic() map[string]float64 {
 		"disk operations":             float64(w.disks.operations.Load()),
 		"bytes read":                  float64(w.disks.readBytes.Load()),
 		"bytes written":               f.bytes * float64(f.requests),
+		"allocated bytes":             float64(allocatedBytes() - allocatedBefore),
+		"peak disk bytes":             float64(stopSampling()),
+	}
+}
+
+// allocatedBytes counts all heap allocations of the process so far, including those of the simulated disks.
+func allocatedBytes() uint64 {
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return stats.TotalAlloc
+}
+
+// sampleDiskSpace polls the disks of the first owners until stop is called, which returns the most that one has held.
+func (w *world) sampleDiskSpace() (stop func() (peakBytes int64)) {
+	var disks []*vfs.Mem
+	for i := range owners {
+		disks = append(disks, w.cluster.Node(i).Disk())
+	}
+	var peak int64
+	var sampler sync.WaitGroup
+	ctx, cancel := context.WithCancel(w.ctx)
+	sampler.Go(func() {
+		for ctx.Err() == nil {
+			for _, disk := range disks {
+				peak = max(peak, disk.Used())
+			}
+			time.Sleep(100 * ms)
+		}
+	})
+	return func() int64 {
+		cancel()
+		sampler.Wait()
+		return peak
 	}
 }
 

@@ -37,11 +37,12 @@ type parameters struct {
 type disturbance string
 
 const (
-	undisturbed   disturbance = "none"
-	nodesJoin     disturbance = "join"
-	nodeStops     disturbance = "stop"
-	nodeCrashes   disturbance = "crash"
-	rollingDeploy disturbance = "deploy"
+	undisturbed    disturbance = "none"
+	nodesJoin      disturbance = "join"
+	nodeStops      disturbance = "stop"
+	nodeCrashes    disturbance = "crash"
+	rollingDeploy  disturbance = "deploy"
+	nodesAreCutOff disturbance = "partition"
 )
 
 // usualParameters returns the parameters for which the budgets hold.
@@ -90,12 +91,33 @@ func (d *drawer) duration(name string, low, high time.Duration) time.Duration {
 	return record(d, name, time.Duration(d.logUniform(float64(low), float64(high))).Round(ms))
 }
 
-// drawWorld returns the scenario of a seed, and its description. Consecutive seeds take turns through the families
-// and the patterns, so that few seeds cover them all.
+// drawWorld returns the scenario of a seed, and its description. Few seeds get the scenarios that last minutes.
 func drawWorld(seed uint64) (w *world, description string) {
 	d := &drawer{random: rand.New(rand.NewPCG(seed, 1))}
 	w = &world{variant: variant{scale: 1, partitions: 64}, parameters: usualParameters(seed)}
 	w.expectFailures = true
+	switch {
+	case seed%25 == 11:
+		w.drawPartitions(d)
+	case seed%50 == 23:
+		w.pattern = drawOverwrites(d)
+	default:
+		w.drawUsualScenario(d, seed)
+	}
+	return w, w.pattern.name + " " + d.String()
+}
+
+// drawPartitions has clients write while they can reach all nodes, of which one cannot reach the others.
+func (w *world) drawPartitions(d *drawer) {
+	w.pattern = drawCreations(d)
+	w.useClient = record(d, "client", true)
+	w.timeout = d.duration("timeout", 700*ms, 2*time.Second)
+	w.disturbance = record(d, "disturbance", nodesAreCutOff)
+}
+
+// drawUsualScenario lets consecutive seeds take turns through the families and the patterns, so that few seeds cover
+// them all.
+func (w *world) drawUsualScenario(d *drawer, seed uint64) {
 	turn := seed / 3
 	if seed%3 == 0 {
 		w.pattern = patterns[turn%uint64(len(patterns))]
@@ -112,7 +134,6 @@ func drawWorld(seed uint64) (w *world, description string) {
 	}
 	w.drawTimeouts(d)
 	w.drawDisturbance(d)
-	return w, w.pattern.name + " " + d.String()
 }
 
 // drawTimeouts draws them around the time that a request is expected to take, where they matter most.
@@ -161,6 +182,24 @@ func (w *world) disturb() {
 		w.cluster.Crash(0)
 	case rollingDeploy:
 		w.deploy()
+	case nodesAreCutOff:
+		w.cutOffNodesInTurn()
+	}
+}
+
+// Calls fail mostly at the start of a partition, and their number varies widely. So a run has many short partitions.
+const (
+	cutOffCount = 9
+	cutOffEvery = 10 * time.Second
+	cutOffTime  = 4 * time.Second
+)
+
+func (w *world) cutOffNodesInTurn() {
+	for i := range cutOffCount {
+		w.cluster.Partition([]int{i % owners})
+		time.Sleep(cutOffTime)
+		w.cluster.Heal()
+		time.Sleep(cutOffEvery - cutOffTime)
 	}
 }
 

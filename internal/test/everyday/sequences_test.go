@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// Sequences are short and have their own keys, so that an intended difference hides few later calls.
+	// Sequences are short and have their own keys, so that a difference affects few later calls.
 	sequencesPerSeed = 10
 	callsPerSequence = 16
 	// Each call begins on a tick, and each value expires between two. So no answer depends on a call's latency.
