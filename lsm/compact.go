@@ -53,7 +53,6 @@ func (t *Tree) compactLoop() {
 	for !t.stopped.Load() {
 		again := false
 		err := t.discardUnusedTables()
-		t.freeUnlinkedTables()
 		if err == nil {
 			again, err = t.compactNext()
 		}

@@ -313,22 +313,7 @@ func (e *erasure) awaitReadersOfOldTables(j *compactionJob) error {
 			}
 		}
 	}
-	if err := errors.Join(err, e.t.discardUnusedTables()); err != nil {
-		return err
-	}
-	return e.awaitUnlinkedTables()
-}
-
-// awaitUnlinkedTables waits until the tables that have lost their names have lost their contents too.
-func (e *erasure) awaitUnlinkedTables() error {
-	for e.t.unfreedTables.Load() > 0 {
-		// Every compactLoop may be busy with a long job.
-		e.t.freeUnlinkedTables()
-		if err := e.wait(""); err != nil {
-			return err
-		}
-	}
-	return nil
+	return errors.Join(err, e.t.discardUnusedTables())
 }
 
 // removeObsoleteFiles waits until the obsolete tables and old WAL segments in dir are gone, and deletes its quarantined
@@ -347,9 +332,6 @@ func (e *erasure) removeObsoleteFiles(dir string, firstNewSegment uint64) error 
 				return err
 			}
 		}
-	}
-	if err := e.awaitUnlinkedTables(); err != nil {
-		return err
 	}
 	// List the directory again, to find tables that were quarantined during the wait. A corrupt table gets its
 	// quarantine suffix only after its last reader has finished.

@@ -518,7 +518,7 @@ func (f *tableFile) removeOrQuarantine() {
 	case f.quarantined.Load():
 		f.t.quarantineFile(f.name())
 	case f.obsolete.Load():
-		f.t.removeObsoleteTable(f)
+		f.t.removeOrRetryLater(f.name())
 	}
 }
 

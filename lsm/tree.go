@@ -78,8 +78,6 @@ type Tree struct {
 	compactSignal     chan struct{} // capacity 1: wakes a compactLoop
 	maintenanceSignal chan struct{} // capacity 1: wakes maintenanceLoop
 	discardMu         sync.Mutex    // serializes discardUnusedTables
-	unlinkedTables    chan vfs.File // capacity maxUnlinkedTables: removed tables that still take space
-	unfreedTables     atomic.Int32  // tables that are being unlinked, queued or truncated
 	coldMoveLock      chan struct{} // capacity 1: serializes moves to the cold directory
 	coldCreateLock    chan struct{} // capacity 1: serializes creating the cold directory
 	coldState         coldVolumeState
@@ -244,7 +242,6 @@ func (t *Tree) shutDown() error {
 	t.cache.Close()
 	err := t.discardUnusedTables()
 	t.releaseResources(t.metadata.close()...)
-	t.freeUnlinkedTables()
 	err = errors.Join(err, t.recordLogEnd(), t.log.ShrinkSegments())
 	t.removeLeftovers()
 	return errors.Join(err, t.manifest.Close(), t.unlockColdDir(), t.lock.Close())

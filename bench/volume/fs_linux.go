@@ -153,15 +153,6 @@ func (f *limitedFile) SyncData() error {
 
 // The engine looks for the following optional methods, so the model must pass them on.
 
-func (l *limitedFS) Unlink(name string) (vfs.File, error) {
-	if below, ok := l.FS.(interface {
-		Unlink(name string) (vfs.File, error)
-	}); ok {
-		return below.Unlink(name)
-	}
-	return nil, l.Remove(name)
-}
-
 func (f *limitedFile) AppendDirect(p []byte, off int64) (handled bool, err error) {
 	if direct, ok := f.File.(interface {
 		AppendDirect(p []byte, off int64) (bool, error)

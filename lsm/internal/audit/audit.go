@@ -148,30 +148,10 @@ func (a *FS) Remove(name string) error {
 	if err := a.FS.Remove(name); err != nil {
 		return err
 	}
-	a.forget(name)
-	return nil
-}
-
-// Unlink records and forwards a removal that keeps the file open, if the wrapped file system supports it.
-func (a *FS) Unlink(name string) (vfs.File, error) {
-	below, ok := a.FS.(interface {
-		Unlink(name string) (vfs.File, error)
-	})
-	if !ok {
-		return nil, a.Remove(name)
-	}
-	a.beforeDestroy(name)
-	f, err := below.Unlink(name)
-	if err == nil {
-		a.forget(name)
-	}
-	return f, err
-}
-
-func (a *FS) forget(name string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.mu.files, name)
+	return nil
 }
 
 func (a *FS) Rename(oldname, newname string) error {
