@@ -19,6 +19,7 @@ import (
 type transferStats struct {
 	largestRead, largestWriteBack int64
 	unannouncedReads              int // reads that would start the kernel's read-ahead
+	rewrittenPages                int // writes to a page whose writeback had begun
 	reading, maxReading           int
 }
 
@@ -50,6 +51,7 @@ type meteredTable struct {
 	vfs.File
 	m         *transferMeter
 	announced map[int64]int64 // the lengths that ReadAhead was given, by offset
+	sent      int64           // the end of the last page whose writeback has begun
 }
 
 func (f *meteredTable) ReadAhead(off, n int64) {
@@ -58,10 +60,21 @@ func (f *meteredTable) ReadAhead(off, n int64) {
 	f.announced[off] = n
 }
 
-func (f *meteredTable) WriteBack(_, n int64) {
+func (f *meteredTable) WriteBack(off, n int64) {
+	const pageBytes = 4096
 	f.m.mu.Lock()
 	defer f.m.mu.Unlock()
 	f.m.stats.largestWriteBack = max(f.m.stats.largestWriteBack, n)
+	f.sent = (off + n + pageBytes - 1) / pageBytes * pageBytes
+}
+
+func (f *meteredTable) WriteAt(p []byte, off int64) (int, error) {
+	f.m.mu.Lock()
+	defer f.m.mu.Unlock()
+	if off < f.sent {
+		f.m.stats.rewrittenPages++
+	}
+	return f.File.WriteAt(p, off)
 }
 
 func (f *meteredTable) ReadAt(p []byte, off int64) (int, error) {
@@ -154,6 +167,7 @@ func TestTransfersAreShortOnlyBesideLightCallers(t *testing.T) {
 
 				s := m.takeStats()
 				require.Positive(t, s.largestWriteBack)
+				require.Zero(t, s.rewrittenPages)
 				require.Equal(t, c.short, s.largestRead <= shortTransferBytes, "%+v", s)
 				require.Equal(t, c.short, s.largestWriteBack <= shortTransferBytes*5/4, "%+v", s)
 				require.Equal(t, c.short, s.unannouncedReads == 0, "%+v", s)

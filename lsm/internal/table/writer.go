@@ -28,6 +28,10 @@ const (
 	writeBytes       = 256 << 10 // size of each write to the file
 	writeBackBytes   = 1 << 20   // bytes written between writeback requests
 	recordExtraBytes = 16        // approximate overhead of a plain record beyond its key and value
+
+	// A writeback ends at a multiple of writeBackAlignment. If it ended inside a page, or inside a group of pages that
+	// the kernel caches as one, the next write would change that page, and the device would get it twice.
+	writeBackAlignment = 128 << 10
 )
 
 // WriterOptions configures a Writer. The zero value selects the defaults.
@@ -108,7 +112,8 @@ func (w *Writer) chooseWriteSizes() {
 		return
 	}
 	if limit := w.o.MaxTransferBytes(); limit > 0 {
-		w.writeSize = min(limit, writeBytes)
+		// Write as soon as the next writeback is complete, so that two never fall due together.
+		w.writeSize = min(limit-int(w.off%uint64(limit)), writeBytes)
 		w.writeBackSize = limit
 	}
 }
@@ -197,10 +202,11 @@ func (w *Writer) flush(n int) {
 	}
 	w.hash.Write(w.buf)
 	w.off += uint64(len(w.buf))
-	if n := w.off - w.writeBackOff; n >= uint64(w.writeBackSize) {
+	end := w.off - w.off%writeBackAlignment
+	if n := end - w.writeBackOff; n >= uint64(w.writeBackSize) {
 		// Start writeback early. Otherwise the final sync would write the whole table at once and delay the WAL.
 		w.f.WriteBack(int64(w.writeBackOff), int64(n))
-		w.writeBackOff = w.off
+		w.writeBackOff = end
 	}
 	w.buf = w.buf[:0]
 	w.chooseWriteSizes()
