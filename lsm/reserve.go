@@ -297,7 +297,7 @@ func (t *Tree) shrinkWALAndFlushReserve() error {
 }
 
 // isLogOversized reports whether the active memtable's WAL, or the largest segment, exceeds the limit for an idle
-// tree. Under light writes the WAL may grow as large as the tables, because small flushes cause more compactions.
+// tree. The limit is low because preallocated segments and the flush reserve take several times the WAL's size.
 func (t *Tree) isLogOversized() bool {
 	v := t.acquireVersion(0)
 	defer t.releaseVersion(v, 0)
@@ -305,9 +305,5 @@ func (t *Tree) isLogOversized() bool {
 	for f := range v.tables() {
 		tables += int64(f.Bytes)
 	}
-	limit := tables
-	if t.shouldSettle() {
-		limit /= idleLogDivisor
-	}
-	return max(v.mems[0].logBytes.Load(), t.log.LargestSegmentBytes()) > max(idleLogBytes, limit)
+	return max(v.mems[0].logBytes.Load(), t.log.LargestSegmentBytes()) > max(idleLogBytes, tables/idleLogDivisor)
 }

@@ -159,3 +159,23 @@ func TestFillingVolumeCompactsEarly(t *testing.T) {
 		}
 	})
 }
+
+func TestSmallTreeStaysSmallUnderLightWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys, valueBytes = 600, 20_000
+		disk := vfs.NewMem(1)
+		tree := open(t, &Options{FS: disk, MemtableBytes: defaultMemtableBytes})
+		defer func() { require.NoError(t, tree.Close()) }()
+		for i := range keys {
+			putRandom(t, tree, string(key(i)), valueBytes, 0)
+		}
+		time.Sleep(time.Minute)
+		var peak int64
+		for i := range keys {
+			putRandom(t, tree, string(key(i)), valueBytes, 0)
+			time.Sleep(time.Second / 2)
+			peak = max(peak, disk.Used()-int64(tree.Metrics().TableBytes))
+		}
+		require.Less(t, peak, int64(2*keys*valueBytes), "the space of the WAL and the reserve")
+	})
+}
