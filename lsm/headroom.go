@@ -202,9 +202,11 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	if v == nil {
 		return 0, 0
 	}
-	free += t.space.fileBytes.Load()
-	forFlush, forCompaction := t.requiredFreeSpace(v)
 	defer t.releaseVersion(v, 0)
+	headroom := t.space.fileBytes.Load()
+	forFlush, forCompaction := t.requiredFreeSpace(v)
+	t.noteFreeSpace(v, free, forFlush, forCompaction)
+	free += headroom
 	required := forFlush + forCompaction
 	if t.space.refusingPuts.Load() || free < required {
 		// Add hysteresis, so that the tree does not switch between accepting and refusing with every write.
@@ -214,7 +216,6 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	t.space.nextCheckAt.Store(logged + min(max(slack/spareDivisor, minCheckBytes), t.o.MemtableBytes/spareDivisor))
 	refusingPuts := slack < 0
 	t.space.shortfall.Store(-slack)
-	t.noteSpareSpace(v, slack)
 	t.space.bytesToDelete.Store(v.bytesToDelete(-slack))
 	// Even a nearly full volume accepts the records that tombstone GC needs (Record.Owed). Limit them to a fraction
 	// of the unreserved space, because each byte written is stored several times.

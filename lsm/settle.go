@@ -4,6 +4,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"example.com/kvstore/internal/base/pace"
 )
 
 // An idle tree settles: it compacts early, trims tables and shrinks its WAL, to give back the space of overwritten
@@ -27,8 +29,6 @@ const (
 	resumeDivisor = 64
 	// minResumeBytes is the least amount of writes that ends a pause.
 	minResumeBytes = 16 << 10
-	// A volume is filling up if its spare space is below 1/fillingDivisor of its tables, plus two memtables.
-	fillingDivisor = 4
 )
 
 // A stopDetector decides whether writes have stopped. Its times are measured from Open.
@@ -78,15 +78,19 @@ func (t *Tree) shouldSettle() bool {
 	return t.activity.idle.Load() && (stopped || t.space.filling.Load())
 }
 
-// noteSpareSpace records whether the volume is filling up, given its free space beyond all reservations.
-func (t *Tree) noteSpareSpace(v *version, spareBytes int64) {
+// noteFreeSpace records whether the volume is filling up, given its free space and the results of requiredFreeSpace.
+func (t *Tree) noteFreeSpace(v *version, free, forFlush, forCompaction int64) {
 	var hotBytes int64
 	for f := range v.tables() {
 		if !f.Cold {
 			hotBytes += int64(f.Bytes)
 		}
 	}
-	filling := spareBytes < hotBytes/fillingDivisor+2*t.o.MemtableBytes
+	// A tree with fewer slices than a node's may need more than the estimate.
+	needed := max(pace.SpaceNeeded(hotBytes, t.o.MemoryBytes), hotBytes+forFlush+forCompaction)
+	// Flushes and a compaction's output take more space before settling frees any.
+	growth := 2*t.o.MemtableBytes + min(forCompaction, chunkBytes)
+	filling := pace.IsFillingUp(needed+growth, hotBytes+free)
 	if was := t.space.filling.Swap(filling); filling && !was {
 		t.wakeCompactorIfIdle()
 	}

@@ -17,4 +17,5 @@
 //   - A ReadLimiter limits concurrent disk reads.
 //   - A SyncLatency scales timeouts to the disk's speed.
 //   - A BacklogTimer measures how long a job has been behind.
+//   - IsFillingUp and IsNearLimit decide when a volume needs early compactions, and when a warning.
 package pace

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
@@ -59,9 +60,9 @@ func (g ResourceMeter) measureResources() (all []ResourceUsage) {
 	e := g.Engine()
 	hot := int64(e.HotBytes)
 	cold := int64(e.ColdBytes)
-	add("disk", hot+spaceNeededForCompaction(hot)+spaceNeededForFlush(e.MemoryBudget), g.volumeCapacity(g.Dir, hot), diskAdvice)
+	add("disk", pace.SpaceNeeded(hot, e.MemoryBudget), g.volumeCapacity(g.Dir, hot), diskAdvice)
 	if g.ColdDir != "" {
-		add("cold disk", cold+spaceNeededForCompaction(hot+cold), g.volumeCapacity(g.ColdDir, cold), coldAdvice)
+		add("cold disk", cold+pace.SpaceForCompaction(hot+cold), g.volumeCapacity(g.ColdDir, cold), coldAdvice)
 	}
 	// Table indexes and filters share a memory budget with the cache. Report 3/4 of that budget as the limit,
 	// because above it the engine keeps only some of the filters in memory.
@@ -98,13 +99,6 @@ func (g ResourceMeter) verifyColdDirMounted() error {
 	}
 	return wording.Errorf("the tables in {Options.ColdDir|--cold-dir} cannot be found; mount its volume again: %w", err)
 }
-
-// spaceNeededForCompaction returns an upper bound on the disk space that the engine keeps free for compactions. The
-// engine rejects puts rather than use that space.
-func spaceNeededForCompaction(tableBytes int64) (diskBytes int64) { return min(tableBytes/5, 3<<29) }
-
-// spaceNeededForFlush returns an upper bound on the free space that the engine requires for flushing all its memtables.
-func spaceNeededForFlush(memoryBudget int64) (diskBytes int64) { return min(memoryBudget, 1<<30) / 3 }
 
 // volumeCapacity returns the space available for tables in dir, which is their current size plus the free space. It
 // returns 0 if the free space is unknown.

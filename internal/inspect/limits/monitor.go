@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/wording"
 )
@@ -16,11 +17,6 @@ const (
 	// pollInterval is the time between measurements. The extra nanoseconds keep them from coinciding with other
 	// timers in simulations.
 	pollInterval = 10*time.Second + 71*time.Nanosecond
-	// warnFraction is the fraction of a resource's limit at which the resource starts to count as nearly exhausted.
-	warnFraction = 0.85
-	// clearFraction is the fraction of a resource's limit below which the resource stops counting as nearly
-	// exhausted.
-	clearFraction = 0.8
 )
 
 // A ResourceUsage is how much of a resource is used.
@@ -92,11 +88,7 @@ func (m *Monitor) recordReadings(all []ResourceUsage) {
 	}
 	for i := range all {
 		r := &all[i]
-		share := warnFraction
-		if wasNear[r.Resource] {
-			share = clearFraction
-		}
-		r.Near = float64(r.Used) >= share*float64(r.Most)
+		r.Near = pace.IsNearLimit(r.Used, r.Most) || (wasNear[r.Resource] && pace.IsFillingUp(r.Used, r.Most))
 	}
 	m.latest.Store(&all)
 }
