@@ -1,7 +1,6 @@
 package lsm
 
 import (
-	"sync"
 	"time"
 
 	"example.com/kvstore/lsm/vfs"
@@ -20,39 +19,14 @@ const (
 	// maxReadWithoutTurn exempts small reads from waiting. An earlier piece has usually loaded their bytes.
 	maxReadWithoutTurn = 32 << 10
 
-	// callWindow is the interval over which calls are counted. It spans the stalls that long transfers cause.
-	callWindow = 500 * time.Millisecond
-	// minCallsPerSecond is the rate of reads and commits from which callers count as active.
-	minCallsPerSecond = 20
-	// maxLogBytesPerSecond is the write rate above which background work needs the throughput of long transfers.
-	maxLogBytesPerSecond = 8 << 20
 	// maxShortTransferPressure is the compaction backlog, on a scale from 0 to 1, at which flushes are about to stall.
 	maxShortTransferPressure = 0.9
 )
 
-// callerActivity remembers whether the last callWindow had many calls that wrote little.
-type callerActivity struct {
-	sync.Mutex
-	since         time.Duration // start of the current window
-	calls, logged uint64        // totals at the start of the window
-	light         bool
-}
-
 // needsShortTransfers reports whether callers would notice long transfers, and compactions can keep up without them.
 func (t *Tree) needsShortTransfers() bool {
-	a := &t.pacing.callers
-	a.Lock()
-	defer a.Unlock()
-	if window := t.timeSinceOpen() - a.since; window >= callWindow {
-		calls := uint64(t.pacing.readers.total()) + t.stats.groups.Load()
-		logged := t.stats.logBytes.Load()
-		isActive := float64(calls-a.calls) >= minCallsPerSecond*window.Seconds()
-		a.light = isActive && float64(logged-a.logged) <= maxLogBytesPerSecond*window.Seconds()
-		a.since += window
-		a.calls = calls
-		a.logged = logged
-	}
-	return a.light && t.compactionPressure() < maxShortTransferPressure
+	_, sustained := t.measureTraffic()
+	return sustained.isLight() && t.compactionPressure() < maxShortTransferPressure
 }
 
 // maxTableTransferBytes returns how much a table's writer may pass to the disk at once, or 0 if there is no limit.

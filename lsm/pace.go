@@ -120,8 +120,7 @@ type pacingState struct {
 	reading atomic.Int64
 	// waiting measures how long due compactions have waited to start.
 	waiting backlogAgeTracker
-	readers readActivity
-	callers callerActivity
+	traffic trafficMeter
 	// readTurn is a semaphore of capacity 1, which a backgroundFile holds during a short read.
 	readTurn chan struct{}
 	// yielder is shared by flushes and compactions to yield the processor.
@@ -483,59 +482,14 @@ func (p *compactionPacer) isBehind(projectedFill time.Duration) bool {
 	return t.memtableFillTime(0) < slowFillTime || !t.needsShortTransfers()
 }
 
+// projectedMemtableFillTime returns how long a memtable would take to fill at the current write rate, or 0 if readers
+// are not busy.
+//
 // Flushes and compactions normally run faster if the last memtable filled quickly. After a burst of writes has
-// ended, that speed would slow down readers for no reason. While readers are busy, the pace therefore follows the
-// current write rate.
-const (
-	// rateWindow is the minimum interval over which read and write rates are measured.
-	rateWindow = 50 * time.Millisecond
-	// busyReads is the number of reads per second at which readers count as busy.
-	busyReads = 200
-	// maxProjectedFillTime caps the estimate of how long a memtable takes to fill. At this value, background work
-	// already runs at its slowest pace.
-	maxProjectedFillTime = time.Minute
-)
-
-// readActivity measures the read rate, so that background work can slow down for busy readers.
-type readActivity struct {
-	mu struct {
-		sync.Mutex
-		at       time.Duration // start of the current measurement window
-		reads    int64         // total reads at the start of the window
-		logged   uint64        // total WAL bytes at the start of the window
-		fillTime time.Duration // cached result of projectedMemtableFillTime
-	}
-	reads [readSlots]paddedCounter // reads since Open, sharded to avoid contention
-}
-
-func (r *readActivity) total() (reads int64) {
-	for i := range r.reads {
-		reads += r.reads[i].Load()
-	}
-	return reads
-}
-
-// projectedMemtableFillTime returns how long a memtable would take to fill at the current write rate. Background
-// work uses the estimate to slow down for busy readers. If readers are not busy, the result is 0.
+// ended, that speed would slow down readers for no reason, so the pace follows this estimate instead.
 func (t *Tree) projectedMemtableFillTime() time.Duration {
-	r := &t.pacing.readers
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	window := t.timeSinceOpen() - r.mu.at
-	if window < rateWindow {
-		return r.mu.fillTime
-	}
-	reads := r.total()
-	logged := t.stats.logBytes.Load()
-	r.mu.fillTime = 0
-	if float64(reads-r.mu.reads) >= busyReads*window.Seconds() {
-		filled := float64(max(logged-r.mu.logged, 1)) / float64(t.o.MemtableBytes)
-		r.mu.fillTime = time.Duration(min(float64(window)/filled, float64(maxProjectedFillTime)))
-	}
-	r.mu.at += window
-	r.mu.reads = reads
-	r.mu.logged = logged
-	return r.mu.fillTime
+	current, _ := t.measureTraffic()
+	return current.fillTimeBesideReaders(t.o.MemtableBytes)
 }
 
 // areCompactionsUrgent reports whether a Compact call is waiting or the volume is nearly full.

@@ -344,7 +344,7 @@ func TestLargeCompactionFollowsTheWriteRate(t *testing.T) {
 			time.Sleep(time.Second + time.Millisecond)
 			p := tree.newCompactionPacer(backlog)
 			p.yieldsToReaders = true
-			tree.pacing.readers.reads[0].Add(readRate)
+			tree.pacing.traffic.reads[0].Add(readRate)
 			tree.stats.logBytes.Add(writeRate)
 			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
 			began := time.Now()
@@ -391,7 +391,7 @@ func TestCompressedDebt(t *testing.T) {
 		p.yieldsToReaders, p.raw = true, raw
 		time.Sleep(rateWindow)
 		for range raw / paceBytes {
-			tree.pacing.readers.reads[0].Add(busyReads)
+			tree.pacing.traffic.reads[0].Add(busyReads)
 			p.paceAfterRead(paceBytes)
 		}
 		require.Greater(t, tree.timeSinceOpen(), maxPaceTime)

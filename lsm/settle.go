@@ -48,28 +48,37 @@ type writePause struct {
 	logged uint64 // total WAL bytes before the pause
 }
 
-// postponeStop ends the current pause if enough was written during it. logLoop calls it after each commit group.
+// postponeStop tells the stopDetector what was written. logLoop calls it after each commit group.
 func (t *Tree) postponeStop() {
 	d := &t.writeStop
 	logged := t.stats.logBytes.Load()
 	treeBytes := t.version.Load().rawBytes
-	if logged-d.logged < min(max(treeBytes/resumeDivisor, minResumeBytes), rateUpdateBytes) {
+	if !d.hasResumed(logged, treeBytes) {
 		return
 	}
 	now := t.timeSinceOpen()
+	wait := d.endPause(now, logged, treeBytes)
+	d.stoppedFrom.Store(int64(now + wait))
+	d.timer.Reset(wait)
+}
+
+// hasResumed reports whether enough was written to end the current pause.
+func (d *stopDetector) hasResumed(logged, treeBytes uint64) bool {
+	return logged-d.logged >= min(max(treeBytes/resumeDivisor, minResumeBytes), rateUpdateBytes)
+}
+
+// endPause begins a new pause, and returns how long it must last to count as a stop.
+func (d *stopDetector) endPause(now time.Duration, logged, treeBytes uint64) time.Duration {
 	ended := writePause{(now - d.pausedAt).Truncate(time.Second), d.logged}
 	d.recent = slices.DeleteFunc(d.recent, func(p writePause) bool { return p.length <= ended.length })
 	d.recent = append(d.recent, ended)
 	d.recent = slices.DeleteFunc(d.recent, func(p writePause) bool { return logged-p.logged > treeBytes/recentPauseDivisor })
 	d.pausedAt = now
 	d.logged = logged
-
-	wait := minStopTime
-	if len(d.recent) > 0 {
-		wait += stopFactor * d.recent[0].length
+	if len(d.recent) == 0 {
+		return minStopTime
 	}
-	d.stoppedFrom.Store(int64(now + wait))
-	d.timer.Reset(wait)
+	return minStopTime + stopFactor*d.recent[0].length
 }
 
 // shouldSettle reports whether the tree should spend extra writes on giving back the space of overwritten values.

@@ -179,3 +179,25 @@ func TestSmallTreeStaysSmallUnderLightWrites(t *testing.T) {
 		require.Less(t, peak, int64(2*keys*valueBytes), "the space of the WAL and the reserve")
 	})
 }
+
+func TestStopDetectorThresholds(t *testing.T) {
+	var d stopDetector
+	for treeBytes, enough := range map[uint64]uint64{0: 16 << 10, 4 << 20: 64 << 10, 1 << 30: 256 << 10} {
+		require.False(t, d.hasResumed(enough-1, treeBytes))
+		require.True(t, d.hasResumed(enough, treeBytes))
+	}
+	const treeBytes = 4000
+	for _, step := range []struct {
+		name   string
+		now    time.Duration
+		logged uint64
+		extra  time.Duration
+	}{
+		{"a pause of 10 s", 10 * time.Second, 500, 40 * time.Second},
+		{"a shorter pause", 12 * time.Second, 1000, 40 * time.Second},
+		{"the first pause is forgotten", 13 * time.Second, 1001, 8 * time.Second},
+		{"a bulk load", time.Minute, 3000, 0},
+	} {
+		require.Equal(t, minStopTime+step.extra, d.endPause(step.now, step.logged, treeBytes), step.name)
+	}
+}
