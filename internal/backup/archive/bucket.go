@@ -63,10 +63,7 @@ type BucketClient struct {
 	readSlots, readSlotsLock run.Semaphore
 	// RetryReadsLonger makes failed reads retry for about a minute. It must be set before the first request.
 	RetryReadsLonger bool
-	// NeedsShortTransfers, if set, reports whether large transfers to a directory would delay the node's callers. It
-	// must be set before the first request.
-	NeedsShortTransfers func() bool
-	hasAnswered         atomic.Bool
+	hasAnswered      atomic.Bool
 	// uplink and downlink adapt the timeouts of uploads and downloads to the observed network speed, which varies
 	// with other traffic.
 	uplink, downlink pace.SlowLinkBackoff
@@ -188,7 +185,7 @@ func callWithTimeout[T any](
 // after a timeout, and the caller must not reuse data after an error.
 func (r *BucketClient) put(ctx context.Context, name string, data []byte) error {
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: fewTries, borrowsBuffer: true}
-	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.putOnce(ctx, name, data) })
+	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
 	return err
 }
 
@@ -198,7 +195,7 @@ func (r *BucketClient) putWithLongRetry(ctx context.Context, name string, data [
 	data = bytes.Clone(data)
 	r.bulkBytesWritten.Add(int64(len(data)))
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: someTries}
-	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.putOnce(ctx, name, data) })
+	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
 	return err
 }
 
@@ -217,7 +214,7 @@ func (r *BucketClient) get(ctx context.Context, name Name, offset, length int) (
 	r.bytesRead.Add(int64(length))
 	t := bucketRequest{verb: "read", link: &r.downlink, bytes: length, tries: r.maxReadAttempts()}
 	data, err := requestWithRetries(ctx, r, t, func(ctx context.Context) ([]byte, error) {
-		data, err := r.getOnce(ctx, name.String(), int64(offset), length)
+		data, err := r.bucket.Get(ctx, name.String(), int64(offset), length)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, cmp.Or(r.verifyAbsentFromListing(ctx, name.String()), err)
 		}

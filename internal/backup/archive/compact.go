@@ -157,7 +157,7 @@ func (r *BucketClient) CompactLogSegments(ctx context.Context, segments []*Uploa
 		w.EpochMarkers = appendEpochMarkers(w.EpochMarkers, u.EpochMarkers)
 		w.Clock = max(w.Clock, u.Clock)
 		w.Keep = max(w.Keep, u.Keep)
-		cursors = append(cursors, f.openCursor(u, acceptAllTokens, r.compactionWindowBytes(len(segments))))
+		cursors = append(cursors, f.openCursor(u, acceptAllTokens, compactionReadAheadBytes/max(len(segments), SegmentsPerCompaction)))
 	}
 	if err := mergeCursors(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {
 		return nil, err
@@ -167,11 +167,9 @@ func (r *BucketClient) CompactLogSegments(ctx context.Context, segments []*Uploa
 
 // Delete removes an upload's head object and then its parts.
 func (r *BucketClient) Delete(ctx context.Context, u *Upload) error {
-	// A pause is much shorter than the time that a log segment covers, so that deletions keep up with frequent uploads.
-	maxPause := min(time.Duration(u.Through-u.From)*time.Millisecond/4, maxDeletePause)
-	err := r.deleteAndPause(ctx, u.String(), maxPause)
+	err := r.delete(ctx, u.String())
 	for i := 0; i < len(u.Parts) && err == nil; i++ {
-		err = r.deleteAndPause(ctx, u.partName(i).String(), maxPause)
+		err = r.delete(ctx, u.partName(i).String())
 	}
 	return err
 }

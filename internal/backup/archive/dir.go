@@ -48,11 +48,6 @@ type notDirectoryError struct{ error }
 
 // Put writes a temporary file and renames it, so that no reader sees a partial object.
 func (d *DirBucket) Put(_ context.Context, name string, data []byte) error {
-	return d.put(name, data, len(data), nil)
-}
-
-// put is like Put, but passes the data to the disk in pieces of the given size, and calls pause between them.
-func (d *DirBucket) put(name string, data []byte, pieceBytes int, pause func()) error {
 	exists, err := d.exists()
 	if err == nil && !exists {
 		err = vfs.MakeDir(d.FS, d.Path)
@@ -66,7 +61,7 @@ func (d *DirBucket) put(name string, data []byte, pieceBytes int, pause func()) 
 	if err != nil {
 		return err
 	}
-	err = writeInPieces(f, data, pieceBytes, pause)
+	_, err = f.WriteAt(data, 0)
 	err = errors.Join(err, f.Sync(), f.Close())
 	if err == nil {
 		err = d.FS.Rename(unfinished, file)
@@ -79,34 +74,13 @@ func (d *DirBucket) put(name string, data []byte, pieceBytes int, pause func()) 
 	return d.FS.SyncDir(d.Path)
 }
 
-func writeInPieces(f vfs.File, data []byte, pieceBytes int, pause func()) error {
-	off := 0
-	for ; len(data)-off > pieceBytes; off += pieceBytes {
-		if _, err := f.WriteAt(data[off:off+pieceBytes], int64(off)); err != nil {
-			return err
-		}
-		f.WriteBack(int64(off), int64(pieceBytes))
-		pause()
-	}
-	_, err := f.WriteAt(data[off:], int64(off))
-	return err
-}
-
 // Get reads up to length bytes of a file, starting at offset.
 func (d *DirBucket) Get(_ context.Context, name string, offset int64, length int) ([]byte, error) {
-	return d.get(name, offset, length, false)
-}
-
-// get is like Get. If exact is set, it requests the range first, so that the kernel starts no read-ahead of its own.
-func (d *DirBucket) get(name string, offset int64, length int, exact bool) ([]byte, error) {
 	f, err := d.FS.Open(path.Join(d.Path, name))
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	if exact && length > 0 {
-		f.ReadAhead(offset, int64(length))
-	}
 	data := make([]byte, length)
 	n, err := f.ReadAt(data, offset)
 	if err != nil && !errors.Is(err, io.EOF) {

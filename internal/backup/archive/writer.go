@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -172,8 +173,8 @@ func (w *Writer) putObject(n Name, object []byte) error {
 	if err := w.remote.putWithLongRetry(w.ctx, n.String(), object); err != nil {
 		return err
 	}
-	intact, err := w.remote.hasStored(w.ctx, n, object)
-	if _, isDefect := errors.AsType[*BadObjectError](err); isDefect || (err == nil && !intact) {
+	stored, err := w.remote.get(w.ctx, n, 0, len(object))
+	if _, isDefect := errors.AsType[*BadObjectError](err); isDefect || (err == nil && !bytes.Equal(stored, object)) {
 		// The stored object differs from what was sent. Delete it, or readers would report the archive as corrupt.
 		_ = w.remote.delete(w.ctx, n.String())
 		return &BucketError{"written", errors.New("the bucket gives back other bytes than it was sent")}

@@ -102,7 +102,6 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) 
 	}
 	a.maintenance = maintenanceWorker{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
 	cfg.Remote.RequireExistingDirectory(cfg.LocalState.get().Directory)
-	cfg.Remote.NeedsShortTransfers = a.needsShortTransfers
 	a.collector.init(a, a.logUploader.previousRun.Through)
 	a.loadGapTimestampRanges()
 	st.SetArchiveObserver(a.collector.addRecord)
@@ -194,9 +193,9 @@ func (a *Archiver) newPacer(ctx context.Context) (pauseBetweenSteps func(pace.Jo
 	}
 }
 
-// needsShortTransfers reports whether the node has callers, and writes slowly enough for the archive to keep up in
-// small steps.
-func (a *Archiver) needsShortTransfers() bool {
+// hasLightCallers reports whether the node has callers, and writes slowly enough for the archive to keep up at its
+// usual pace.
+func (a *Archiver) hasLightCallers() bool {
 	const maxLogBytesPerSecond = 8 << 20
 	if a.life.Stopped() || !a.store.Throttle.IsBusyWithClients() || a.collector.isBatchNearUploadSize() {
 		return false

@@ -95,7 +95,7 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 			isOverdue := waiting+len(a.mu.newSegments) > maxWaitingSegments
 			rate := minHousekeepingRate + renewalRate + housekeepingFactor*a.mu.logRate.sustainedBytesPerSecond(run.Now())
 			a.mu.Unlock()
-			if small > maxWaitingSmallSegments && !a.needsShortTransfers() {
+			if small > maxWaitingSmallSegments && !a.hasLightCallers() {
 				isOverdue = true
 			}
 			// Skip the bandwidth limit if compaction is overdue. Also skip it if the archive may lack data, because
