@@ -1,24 +1,13 @@
 package lsm
 
-import (
-	"time"
-
-	"example.com/kvstore/lsm/vfs"
-)
+import "example.com/kvstore/lsm/vfs"
 
 // A volume has one queue, so a get or a WAL sync waits for every transfer that was issued before it. At 125 MB/s, a
-// megabyte takes 8 ms. While callers are active, flushes, compactions and scrubs therefore use short transfers,
-// and their reads wait for each other in the process instead of in the volume's queue.
+// megabyte takes 8 ms. While callers are active, flushes, compactions and scrubs therefore use short transfers.
 
 const (
 	// shortTransferBytes takes about a millisecond on a cloud volume. Smaller transfers would use up its operations.
 	shortTransferBytes = 128 << 10
-	// maxTurnWait limits how long a background read waits for the others. A volume with high latency needs concurrent
-	// reads.
-	maxTurnWait = 5 * time.Millisecond
-	// maxReadWithoutTurn exempts small reads from waiting. An earlier piece has usually loaded their bytes.
-	maxReadWithoutTurn = 32 << 10
-
 	// maxShortTransferPressure is the compaction backlog, on a scale from 0 to 1, at which flushes are about to stall.
 	maxShortTransferPressure = 0.9
 )
@@ -44,7 +33,7 @@ type backgroundFile struct {
 }
 
 // readInBackground makes the later reads of o go through a backgroundFile. Cold tables are exempt, because their
-// slow volume needs the kernel's read-ahead, and its reads would hold up those of the main volume.
+// slow volume needs the kernel's read-ahead.
 func (o *openTable) readInBackground(t *Tree) {
 	if !o.file.f.Cold {
 		o.Reader = o.WithFile(backgroundFile{o.file.file, t})
@@ -65,13 +54,6 @@ func (f backgroundFile) ReadAt(p []byte, off int64) (n int, err error) {
 
 // readPiece reads into p, but not beyond the next multiple of shortTransferBytes in the file.
 func (f backgroundFile) readPiece(p []byte, off int64) (int, error) {
-	if len(p) > maxReadWithoutTurn {
-		select {
-		case f.t.pacing.readTurn <- struct{}{}:
-			defer func() { <-f.t.pacing.readTurn }()
-		case <-time.After(maxTurnWait):
-		}
-	}
 	// Request the piece explicitly. A read that missed the page cache would start the kernel's read-ahead, which can be
 	// megabytes. The part beyond p saves an operation when the job continues there.
 	size := shortTransferBytes - off%shortTransferBytes

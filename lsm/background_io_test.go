@@ -20,22 +20,20 @@ type transferStats struct {
 	largestRead, largestWriteBack int64
 	unannouncedReads              int // reads that would start the kernel's read-ahead
 	rewrittenPages                int // writes to a page whose writeback had begun
-	reading, maxReading           int
 }
 
 // A transferMeter is a file system that collects transferStats.
 type transferMeter struct {
 	vfs.FS
-	readTime time.Duration
-	mu       sync.Mutex
-	stats    transferStats
+	mu    sync.Mutex
+	stats transferStats
 }
 
 func (m *transferMeter) takeStats() transferStats {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	stats := m.stats
-	m.stats = transferStats{reading: stats.reading}
+	m.stats = transferStats{}
 	return stats
 }
 
@@ -78,7 +76,7 @@ func (f *meteredTable) WriteAt(p []byte, off int64) (int, error) {
 }
 
 func (f *meteredTable) ReadAt(p []byte, off int64) (int, error) {
-	if len(p) <= maxReadWithoutTurn {
+	if len(p) <= 32<<10 {
 		return f.File.ReadAt(p, off)
 	}
 	s := &f.m.stats
@@ -87,12 +85,6 @@ func (f *meteredTable) ReadAt(p []byte, off int64) (int, error) {
 	if f.announced[off] < int64(len(p)) {
 		s.unannouncedReads++
 	}
-	s.reading++
-	s.maxReading = max(s.maxReading, s.reading)
-	f.m.mu.Unlock()
-	time.Sleep(f.m.readTime)
-	f.m.mu.Lock()
-	s.reading--
 	f.m.mu.Unlock()
 	return f.File.ReadAt(p, off)
 }
@@ -172,28 +164,6 @@ func TestTransfersAreShortOnlyBesideLightCallers(t *testing.T) {
 				require.Equal(t, c.short, s.largestWriteBack <= shortTransferBytes*5/4, "%+v", s)
 				require.Equal(t, c.short, s.unannouncedReads == 0, "%+v", s)
 			})
-		})
-	}
-}
-
-func TestBackgroundReadsTakeTurnsUnlessTheVolumeIsSlow(t *testing.T) {
-	const scrubs = 3
-	for readTime, concurrent := range map[time.Duration]int{time.Millisecond: 1, 50 * time.Millisecond: scrubs} {
-		synctest.Test(t, func(t *testing.T) {
-			m := &transferMeter{FS: vfs.NewMem(1), readTime: readTime}
-			tree := openWithLargeTable(t, m)
-			keepReading(t, tree)
-			m.takeStats()
-			var all sync.WaitGroup
-			for range scrubs {
-				all.Go(func() {
-					if err := tree.Scrub(t.Context()); err != nil {
-						t.Error(err)
-					}
-				})
-			}
-			all.Wait()
-			require.Equal(t, concurrent, m.takeStats().maxReading)
 		})
 	}
 }

@@ -111,7 +111,6 @@ func openInLockedDir(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	t.metadata.files = maxOpenTables(opts.MaxOpenFiles, vfs.MaxFiles())
 	t.metadata.shared.AllowReadahead = t.isSmallEnoughForReadahead
 	t.metadata.shared.LargeReadSlots = make(chan struct{}, maxLargeReads)
-	t.pacing.readTurn = make(chan struct{}, 1)
 	r := recovery{t: t}
 	if err := r.run(); err != nil {
 		r.free()

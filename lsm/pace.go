@@ -121,8 +121,6 @@ type pacingState struct {
 	// waiting measures how long due compactions have waited to start.
 	waiting backlogAgeTracker
 	traffic trafficMeter
-	// readTurn is a semaphore of capacity 1, which a backgroundFile holds during a short read.
-	readTurn chan struct{}
 	// yielder is shared by flushes and compactions to yield the processor.
 	yielder work.AdaptiveYielder
 	// firstLimit is the size limit of the first memtable after Open or an explicit flush. With Options.Stagger it
