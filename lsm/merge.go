@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"math"
 	"slices"
@@ -70,6 +71,8 @@ type runCursor struct {
 	err    error
 	// background is set if no caller waits for the records. See backgroundFile.
 	background bool
+	// lazy makes Next pause before a large block. Only a merger can resume such a cursor.
+	lazy bool
 }
 
 func (c *runCursor) Next() bool {
@@ -80,7 +83,7 @@ func (c *runCursor) Next() bool {
 				return true
 			}
 			continue
-		case c.err != nil:
+		case c.err != nil || c.isPaused():
 			return false
 		case c.it != nil:
 			c.err = c.files[0].noteReadError(errors.Join(c.it.Err(), c.it.Close()))
@@ -110,9 +113,11 @@ func (c *runCursor) Next() bool {
 			c.in.readInBackground(c.files[0].t)
 		}
 		c.it = c.in.Iter(lo, c.hi)
+		c.it.PauseAtLargeBlocks = c.lazy
 	}
 }
 
+func (c *runCursor) isPaused() bool  { return c.it != nil && c.it.Paused() }
 func (c *runCursor) Record() *Record { return c.it.Record() }
 func (c *runCursor) Err() error      { return c.err }
 
@@ -131,6 +136,7 @@ type merger struct {
 	cursors []cursor
 	live    []cursorHead // cursors with a pending record, in descending order
 	taken   []cursor     // cursors whose records were merged into r; Next advances them
+	paused  []*runCursor // cursors that wait before a large block, in ascending order
 	r       Record
 	bytes   int // total key and value size of the records merged into r
 	err     error
@@ -154,11 +160,20 @@ func (m *merger) Next() bool {
 	for _, c := range m.taken {
 		if c.Next() {
 			m.insert(c)
-		} else if m.err = c.Err(); m.err != nil {
+		} else if m.err = m.setAside(c); m.err != nil {
 			return false
 		}
 	}
 	m.taken = m.taken[:0]
+	for len(m.paused) > 0 && (len(m.live) == 0 || m.paused[0].it.PausedAt() <= m.live[len(m.live)-1].token) {
+		c := m.paused[0]
+		m.paused = slices.Delete(m.paused, 0, 1)
+		if c.Next() {
+			m.insert(c)
+		} else if m.err = m.setAside(c); m.err != nil {
+			return false
+		}
+	}
 	n := len(m.live) - 1
 	if n < 0 {
 		return false
@@ -175,6 +190,16 @@ func (m *merger) Next() bool {
 	}
 	m.live = m.live[:n]
 	return true
+}
+
+// setAside returns the error of a cursor that has no record. If c has only paused, it waits until the merge reaches its
+// block. Otherwise each page of a scan would read the next large value of every run, however far ahead that is.
+func (m *merger) setAside(c cursor) error {
+	if run, ok := c.(*runCursor); ok && run.isPaused() {
+		m.paused = append(m.paused, run)
+		slices.SortFunc(m.paused, func(a, b *runCursor) int { return cmp.Compare(a.it.PausedAt(), b.it.PausedAt()) })
+	}
+	return c.Err()
 }
 
 // insert adds cursor c to m.live, which is sorted with the smallest record last. It searches linearly from the end.

@@ -469,7 +469,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	}
 	cursors = t.appendTableCursors(cursors, v, lo, hi, skip)
 	var m cursor
-	if len(cursors) == 1 {
+	if len(cursors) == 1 && len(v.mems) == 1 {
 		m = cursors[0]
 	} else {
 		m = t.newMerger(cursors)
@@ -514,7 +514,7 @@ func (t *Tree) appendTableCursors(cursors []cursor, v *version, lo, hi uint64, s
 				continue
 			}
 			if next == len(cursors) {
-				cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi})
+				cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi, lazy: true})
 			} else {
 				c := cursors[next].(*runCursor)
 				c.files = append(c.files, files...)

@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"crypto/rand"
 	"maps"
 	"math"
 	"slices"
@@ -76,4 +77,48 @@ func TestScanMergesSlicesWithUnequalRuns(t *testing.T) {
 		tokens = append(tokens, r.Token)
 	}
 	require.Equal(t, slices.Sorted(maps.Keys(want)), tokens)
+}
+
+func TestPagedScanReadsLargeValuesWhenItReachesThem(t *testing.T) {
+	const keys, keysPerPage, largeBytes = 400, 10, 1 << 20
+	synctest.Test(t, func(t *testing.T) {
+		largeReads := 0
+		fsys := vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
+			if op.Kind == vfs.OpRead && op.Len >= largeBytes {
+				largeReads++
+			}
+			return nil
+		})
+		tree := open(t, &Options{FS: fsys, Slices: 2, pick: neverPick})
+		defer tree.Close()
+		want := map[uint64][]byte{}
+		// Large values replace small and large ones, and a small value replaces a large one.
+		for _, run := range []struct{ from, to, size int }{{0, keys, 1}, {0, 4, largeBytes}, {3, 6, largeBytes}, {0, 1, 2}} {
+			for i := run.from; i < run.to; i++ {
+				value := make([]byte, run.size)
+				rand.Read(value)
+				require.NoError(t, tree.Put(key(i), value))
+				want[Token(key(i))] = value
+			}
+			require.NoError(t, tree.Flush())
+		}
+		synctest.Wait()
+		largeReads = 0
+
+		var tokens []uint64
+		var from uint64
+		for range keys / keysPerPage {
+			for r, err := range tree.Scan(from, math.MaxUint64) {
+				require.NoError(t, err)
+				require.Equal(t, want[r.Token], r.Value)
+				tokens = append(tokens, r.Token)
+				from = r.Token + 1
+				if len(tokens)%keysPerPage == 0 {
+					break
+				}
+			}
+		}
+		require.Equal(t, slices.Sorted(maps.Keys(want)), tokens)
+		require.Equal(t, 7, largeReads)
+	})
 }

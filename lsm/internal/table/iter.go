@@ -38,6 +38,10 @@ type Iter struct {
 
 	// readWindow, if not nil, is used instead of ReadAt to read blocks.
 	readWindow func(window []byte, off int64) error
+
+	// PauseAtLargeBlocks makes Next return false once before it reads a large block. See Paused.
+	PauseAtLargeBlocks bool
+	paused             bool
 }
 
 // A cachedLastToken caches the last token of a large block, since the index records only first tokens. Without it,
@@ -97,6 +101,10 @@ func (it *Iter) Next() bool {
 		}
 		switch {
 		case it.next < it.end:
+			it.paused = it.PauseAtLargeBlocks && !it.paused && it.mustReadLargeBlock()
+			if it.paused {
+				return false
+			}
 			it.loadNextBlock()
 		case it.page < it.endPage:
 			it.loadPage()
@@ -106,6 +114,16 @@ func (it *Iter) Next() bool {
 	}
 	return false
 }
+
+func (it *Iter) mustReadLargeBlock() bool {
+	return it.next >= it.windowEnd && it.x.offset[it.next+1]-it.x.offset[it.next] >= largeReadBytes
+}
+
+// Paused reports whether the last call of Next stopped before a large block. The next call reads that block.
+func (it *Iter) Paused() bool { return it.paused }
+
+// PausedAt returns a lower bound for the next token of a paused iterator.
+func (it *Iter) PausedAt() uint64 { return it.x.first[it.next] }
 
 func (it *Iter) takeScratch() {
 	if it.scratch == nil {
