@@ -179,3 +179,37 @@ func TestTransfersStayShortUntilFlushesAreAboutToStall(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyLongScansStartTheKernelsReadAhead(t *testing.T) {
+	for name, c := range map[string]struct {
+		pages, recordsPerPage int
+		long                  bool
+	}{
+		"short":          {1, 400, false},
+		"short in pages": {4, 100, false},
+		"long":           {1, 1000, true},
+		"long in pages":  {10, 100, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m := &transferMeter{FS: vfs.NewMem(1)}
+			tree := openWithLargeTable(t, m)
+			synctest.Wait()
+			m.takeStats()
+			var from uint64
+			for range c.pages {
+				left := c.recordsPerPage
+				for r, err := range tree.Scan(from, math.MaxUint64) {
+					require.NoError(t, err)
+					from = r.Token + 1
+					left--
+					if left == 0 {
+						break
+					}
+				}
+			}
+			s := m.takeStats()
+			require.Positive(t, s.largestRead, name)
+			require.Equal(t, c.long, s.unannouncedReads > 0, name)
+		})
+	}
+}

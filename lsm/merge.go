@@ -114,6 +114,7 @@ func (c *runCursor) Next() bool {
 		}
 		c.it = c.in.Iter(lo, c.hi)
 		c.it.PauseAtLargeBlocks = c.lazy
+		c.it.AnnounceReads = !c.background && !c.files[0].Cold
 	}
 }
 

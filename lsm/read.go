@@ -469,7 +469,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	}
 	cursors = t.appendTableCursors(cursors, v, lo, hi, skip)
 	var m cursor
-	if len(cursors) == 1 && len(v.mems) == 1 {
+	if len(cursors) == 1 {
 		m = cursors[0]
 	} else {
 		m = t.newMerger(cursors)
