@@ -4,7 +4,7 @@
 # run tries the same mutations, so that an unrelated change cannot fail. CI_WHOLE tries new inputs instead, with the
 # invariants tag and coverage guidance. Compiling for those takes longer than all the short runs together.
 step_fuzz() {
-	local packages package counters flags seconds limit
+	local packages package counters flags seconds
 	packages=$(packages_with '^func Fuzz' $CI_ONLY)
 	[[ $CI_ONLY != ./... ]] || packages+=" $(grep -rl --include='*_test.go' '^func Fuzz' ./cmd ./contrib | xargs dirname | sort -u)"
 	if [[ -z "$packages" ]]; then
@@ -27,12 +27,9 @@ step_fuzz() {
 		show go test -C "$package" -c "${flags[@]}" -vet=off -o "$(binary "$package")" .
 		"$(binary "$package")" -test.list '^Fuzz' | sed "s|^|$package |" >>"$work/targets"
 	done
-	limit=${FUZZ_INPUTS}x
-	if [[ $CI_WHOLE ]]; then
-		seconds=$((FUZZ_SECONDS * cores / $(wc -l <"$work/targets")))
-		limit=$((seconds > 1 ? seconds : 1))s
-	fi
-	sed "s/\$/ $limit/" "$work/targets" | on_all_cores fuzz
+	seconds=$((FUZZ_SECONDS * cores / $(wc -l <"$work/targets")))
+	((seconds >= 1)) || seconds=1
+	sed "s/\$/ $seconds/" "$work/targets" | on_all_cores fuzz
 }
 
 # write_fuzz_overlay makes Go's fuzzer mutate each committed input equally often. It would otherwise move to the next
@@ -50,17 +47,28 @@ write_fuzz_overlay() {
 	printf '{"Replace": {"%s": "%s"}}\n' "$original" "$work/fuzz.go" >"$work/overlay.json"
 }
 
-# fuzz runs the target $2 of the package $1 up to the limit $3, which is a value for -fuzztime.
+# fuzz_inputs prints the number of inputs for a target of the package $1. Targets that work on a node or a simulated
+# disk take milliseconds for each input, and get fewer.
+fuzz_inputs() {
+	case $1 in
+	./gateway | ./internal/backup/archive | ./lsm/internal/wal | ./lsm/vfs) echo $(((FUZZ_INPUTS + 4) / 5)) ;;
+	*) echo "$FUZZ_INPUTS" ;;
+	esac
+}
+
+# fuzz runs the target $2 of the package $1 on the seed's inputs, or with CI_WHOLE for $3 seconds.
 fuzz() {
-	local log cache
+	local log cache limit
 	cd "$1"
 	if [[ $CI_WHOLE ]]; then
+		limit=$3s
 		cache=$(go env GOCACHE)/fuzz/$(go list)
 	else
+		limit=$(fuzz_inputs "$1")x
 		cache=$(binary "$1").cache # The inputs that earlier runs have found would change this one.
 		export GODEBUG=${GODEBUG:+$GODEBUG,}fuzzseed=$FUZZ_SEED
 	fi
-	if log=$("$(binary "$1")" -test.run='^$' -test.fuzz="^$2\$" -test.fuzztime="$3" -test.fuzzminimizetime=10x \
+	if log=$("$(binary "$1")" -test.run='^$' -test.fuzz="^$2\$" -test.fuzztime="$limit" -test.fuzzminimizetime=10x \
 		-test.fuzzcachedir="$cache" -test.parallel=1 -test.timeout=5m 2>&1); then
 		echo "ok $1 $2, $SECONDS s, $(grep -o 'execs: [0-9]*' <<<"$log" | tail -n 1 || true)"
 	# Up to Go 1.26, reaching -fuzztime can be reported as a failure (go.dev/issue/75804). In that case the log contains
