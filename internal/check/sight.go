@@ -15,16 +15,21 @@ type sightIndex struct {
 	sources map[string][]*Op
 	// returned is the set of values that some read has returned.
 	returned map[string]bool
+	// written is the set of the dots of acknowledged Puts.
+	written map[vclock.Dot]bool
 }
 
 func newSightIndex(ops []Op, final *Op) *sightIndex {
-	s := &sightIndex{ops: ops, sources: map[string][]*Op{}, returned: map[string]bool{}}
+	s := &sightIndex{ops: ops, sources: map[string][]*Op{}, returned: map[string]bool{}, written: map[vclock.Dot]bool{}}
 	s.addReturnedValues(final)
 	for i := range ops {
 		if o := &ops[i]; o.Outcome == Applied && o.Kind != Delete {
 			version := o.returnedVersion().String()
 			s.sources[version] = append(s.sources[version], o)
 			s.addReturnedValues(o)
+			if o.Kind == Put {
+				s.written[o.Version] = true
+			}
 		}
 	}
 	return s
@@ -42,15 +47,26 @@ func (s *sightIndex) mayHaveSeen(v vclock.Version, x *Op) bool {
 	if v.Max().IsZero() {
 		return false
 	}
+	if s.mayFollowUnrecordedDelete(v) {
+		return true
+	}
 	sources := s.sources[v.String()]
 	isValueOfX := func(value []byte) bool { return bytes.Equal(value, x.Value) }
 	return len(sources) == 0 || slices.ContainsFunc(sources, func(source *Op) bool {
 		if source.Kind == Get {
-			return slices.ContainsFunc(source.returnedValues(), isValueOfX)
+			// A read that has found nothing may follow an unrecorded delete too.
+			return !source.Found || slices.ContainsFunc(source.returnedValues(), isValueOfX)
 		}
 		hasOlderBasis := source.Replaces != nil && source.Replaces.Max().Less(v.Max())
 		return isValueOfX(source.Value) || (hasOlderBasis && s.mayHaveSeen(*source.Replaces, x))
 	})
+}
+
+// mayFollowUnrecordedDelete reports whether v includes a plain write that is no recorded Put. A test may clear a key
+// outside the history.
+func (s *sightIndex) mayFollowUnrecordedDelete(v vclock.Version) bool {
+	floor := v.Past.Floor
+	return !floor.IsZero() && !floor.Strong() && !s.written[floor]
 }
 
 // isEntitledToRemove reports whether the write y either needs no sight of the value of x, or may have had it.

@@ -38,6 +38,7 @@ func TestVersionIsNoProofOfSight(t *testing.T) {
 		"a read has returned it":            {[]check.Op{tea, read(tea, milk)}, false},
 		"its writer has replaced it":        {[]check.Op{put(2, "tea", milk.Seen)}, false},
 		"a failed Update has taken effect":  {[]check.Op{update, tea, read(tea, update)}, false},
+		"an unrecorded call has deleted it": {[]check.Op{{Key: "cart", Version: tea.Version, Seen: tea.Seen}}, false},
 		"the version's source is not known": {nil, false},
 	} {
 		history := slices.Concat([]check.Op{milk}, test.between, []check.Op{coffee})
