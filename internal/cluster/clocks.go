@@ -44,6 +44,8 @@ type clockMonitor struct {
 	agreed atomic.Pointer[clock.MajorityTime]
 	// skipped is the latest step ahead of the agreed time, or nil.
 	skipped atomic.Pointer[skippedTime]
+	// lastExtraPollAt is when a step of the local clock last caused a poll.
+	lastExtraPollAt atomic.Pointer[time.Time]
 	// lastPoll is what the local clock read when the voters were last polled.
 	lastPoll atomic.Pointer[clock.MajorityTime]
 	mu       struct {

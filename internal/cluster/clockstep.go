@@ -85,7 +85,10 @@ func (c *clockMonitor) hasMemberFollowedStepAhead(local clock.MajorityTime) bool
 
 // pollAfterStep starts a comparison if the wall clock has stepped since the last one. It never blocks.
 func (c *clockMonitor) pollAfterStep() {
-	if !c.cluster.ClockStep().IsZero() {
+	// A clock that runs far too fast seems to step all the time, so limit the rate of these comparisons.
+	last := c.lastExtraPollAt.Load()
+	isTooSoon := last != nil && run.Since(*last) < c.cluster.cfg.GossipInterval
+	if !isTooSoon && !c.cluster.ClockStep().IsZero() {
 		c.pollUnlessAnswered(c.newStepInquiry())
 	}
 }
@@ -97,6 +100,7 @@ func (c *clockMonitor) pollUnlessAnswered(q stepInquiry) {
 		return
 	}
 	if c.lastPoll.CompareAndSwap(last, new(q.began)) {
+		c.lastExtraPollAt.Store(new(q.began.At))
 		c.cluster.life.Workers.TryGo(c.pollClocks)
 	}
 }
@@ -132,7 +136,12 @@ func (c *clockMonitor) nextReadingUnlessAnswered(q stepInquiry) <-chan struct{} 
 			answers++
 		}
 	}
-	if answers >= max(replica.Majority(len(c.mu.readings)+1), c.quorumSizeLocked()) {
+	needed := replica.Majority(len(c.mu.readings) + 1)
+	// If most reachable members have refuted the step, a call must not wait for the unreachable ones.
+	if !c.wrong.Load() {
+		needed = max(needed, c.quorumSizeLocked())
+	}
+	if answers >= needed {
 		return nil
 	}
 	if c.mu.nextReading == nil {

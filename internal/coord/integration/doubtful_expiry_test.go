@@ -113,3 +113,16 @@ func TestSimRenewalAcrossAStepRevivesNothing(t *testing.T) {
 		absent(t, db(c, 2), "key")
 	})
 }
+
+func TestSimWrongClockWaitsForNoUnreachableVoter(t *testing.T) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 6}, func(t *testing.T, c *kvtest.Cluster) {
+		time.Sleep(5 * time.Second)
+		key := sim.KeyOwnedBy(db(c, 0), "n1", "n2")
+		put(t, db(c, 1), key, "value", kvstore.TTL(30*time.Minute), kvstore.All)
+		c.Skew(0, time.Hour)
+		time.Sleep(5 * time.Second)
+		c.Partition([]int{0, 1, 2})
+		time.Sleep(30 * time.Second)
+		get(t, db(c, 0), key, "value")
+	})
+}
