@@ -372,7 +372,19 @@ func (m Map) Remove(ctx context.Context, f crdt.Field, opts ...ChangeOption) err
 // Fields and Field methods to inspect it. An absent key is an empty map, not an error. Besides the other errors of
 // Get, State can return ErrWrongType.
 func (m Map) State(ctx context.Context, opts ...GetOption) (crdt.State, error) {
-	return m.at.readState(ctx, opts)
+	it, err := m.at.getItem(ctx, opts)
+	if err != nil {
+		return crdt.State{}, err
+	}
+	// The caller may keep the state or a field, which only crdt.Decode makes cheap.
+	if state, _ := crdt.Decode(it.Value); state.Kind() == crdt.MapKind && it.siblings == nil {
+		return state, nil
+	}
+	merged, err := m.at.stateFromItem(it)
+	if merged.Kind() == 0 {
+		return merged, err
+	}
+	return crdt.Decode(merged.Append(nil))
 }
 
 // A Register is a field of a Map that holds a byte value. It keeps all concurrently written values until the next
@@ -526,7 +538,7 @@ func (m Map) RemoveRegister(ctx context.Context, name string, opts ...ChangeOpti
 func readFieldsOfKind[T any](
 	ctx context.Context, m Map, kind crdt.Kind, opts []GetOption, content func(crdt.State) (T, error),
 ) (map[string]T, error) {
-	state, err := m.State(ctx, opts...)
+	state, err := m.at.readState(ctx, opts)
 	if err != nil {
 		return nil, err
 	}

@@ -6,16 +6,21 @@ import (
 	"encoding/binary"
 	"slices"
 	"sort"
+	"sync/atomic"
 
 	"example.com/kvstore/vclock"
 )
 
-// encodedFields is an index of the validated fields of an encoded map. It is immutable. A nil pointer has no fields.
+// encodedFields is an index of the validated fields of an encoded map. It is immutable, except for its cache. A nil
+// pointer has no fields.
 type encodedFields struct {
 	b      []byte
 	actors []actorDotStats
 	// starts holds the offset of each field in b, followed by the end of the last field.
 	starts []uint32
+	// cache holds each field that has been looked up. It is nil if the map aliases its caller's bytes, since such a
+	// map is usually read only once.
+	cache []atomic.Pointer[stateContent]
 }
 
 func (e *encodedFields) len() int {
@@ -55,16 +60,42 @@ func (e *encodedFields) find(f Field) (int, bool) {
 	})
 }
 
+// findFrom is like find for a field that sorts after all fields below the index from. It checks that index first.
+func (e *encodedFields) findFrom(f Field, from int) (int, bool) {
+	if from == e.len() {
+		return from, false
+	}
+	if name, kind, _ := e.split(from); f.Name == string(name) && f.Kind == kind {
+		return from, true
+	}
+	return e.find(f)
+}
+
 func (e *encodedFields) has(f Field) bool {
 	_, found := e.find(f)
 	return found
 }
 
-// decode returns the content of field i. A register's values alias the encoding.
+// decode returns the content of field i. A register's values alias the encoding only if that is the caller's.
 func (e *encodedFields) decode(i int) stateContent {
 	_, kind, content := e.split(i)
 	r := reader{b: content, actors: e.actors, sharesActors: true}
+	if kind == RegisterKind && e.cache != nil {
+		// Without a copy, a value would keep the whole map in memory.
+		r.b = bytes.Clone(content)
+	}
 	return r.readContent(kind)
+}
+
+// decodeCached is like decode, but uses the cache if there is one.
+func (e *encodedFields) decodeCached(i int) stateContent {
+	if e.cache == nil {
+		return e.decode(i)
+	}
+	if e.cache[i].Load() == nil {
+		e.cache[i].Store(new(e.decode(i)))
+	}
+	return *e.cache[i].Load()
 }
 
 // A dotPosition locates a dot in an encoded map.
@@ -122,14 +153,16 @@ func (e *encodedFields) hasDot(i int, matches func(vclock.Dot) bool) (found bool
 	return found
 }
 
-// appendActors appends the actors that have a dot outside the given fields, in ascending order.
+// appendActors appends the actors that have a dot outside the given sorted fields, in ascending order.
 func (e *encodedFields) appendActors(dst []uint64, except []field) []uint64 {
 	if e == nil {
 		return dst
 	}
 	dropped := make([]int, len(e.actors))
+	next := 0
 	for i := range except {
-		if at, found := e.find(except[i].Field); found {
+		if at, found := e.findFrom(except[i].Field, next); found {
+			next = at + 1
 			e.visitDots(at, at+1, func(p dotPosition) { dropped[p.actor]++ })
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -159,6 +160,7 @@ func TestReadingFieldsLeavesTheMapUnchanged(t *testing.T) {
 	read := reencoded(t, s)
 	set, _ := read.Field(m.Field)
 	require.Equal(t, m.Add, set.Elements())
+	clear(read.store.fields.encoded.cache)
 	require.Equal(t, reencoded(t, s), read)
 }
 
@@ -175,4 +177,41 @@ func TestScalarTakesAnyCount(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}
+}
+
+func TestFieldIsDecodedOnce(t *testing.T) {
+	mutations := []Mutation{
+		{Kind: MapKind, Field: Field{"f", SetKind}, Add: []string{"a"}},
+		{Kind: MapKind, Field: Field{"f", CounterKind}, Delta: 1, Request: "id"},
+		{Kind: MapKind, Field: Field{"f", RegisterKind}, Value: []byte("v")},
+	}
+	s, err := State{}.ApplyToFields(mutations, vclock.Dot{Stamp: 1})
+	require.NoError(t, err)
+	s = reencoded(t, s)
+	readAll := func() {
+		for _, m := range mutations {
+			s.Field(m.Field)
+		}
+	}
+	var readers sync.WaitGroup
+	readers.Go(readAll)
+	readers.Go(readAll)
+	readers.Wait()
+	require.Zero(t, testing.AllocsPerRun(10, readAll))
+}
+
+func TestRegisterDoesNotAliasItsMap(t *testing.T) {
+	m := Mutation{Kind: MapKind, Field: Field{"f", RegisterKind}, Value: []byte("v")}
+	s, err := State{}.Apply(m, vclock.Dot{Stamp: 1})
+	require.NoError(t, err)
+	other, err := State{}.Apply(m, vclock.Dot{Stamp: 2, Actor: 1})
+	require.NoError(t, err)
+	s = reencoded(t, s)
+	merged, err := s.Merge(other)
+	require.NoError(t, err)
+	own, _ := s.Field(m.Field)
+	both, _ := merged.Field(m.Field)
+	clear(s.store.fields.encoded.b)
+	require.Equal(t, [][]byte{m.Value}, own.Values())
+	require.Equal(t, [][]byte{m.Value, m.Value}, both.Values())
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/vclock"
@@ -214,17 +215,18 @@ func (w *writer) writeFields(m fieldMap) {
 }
 
 // Decode decodes the output of Append and rejects any other input. The result does not alias b, and uses at most
-// about 15 times as much memory as b. The fields of a map are validated at once, but decoded only when they are used.
+// about 15 times as much memory as b. The fields of a map are validated at once, but decoded only on their first use.
 func Decode(b []byte) (State, error) {
 	s, err := DecodeNoCopy(b)
 	if e := s.store.fields.encoded; e != nil {
 		e.b = bytes.Clone(e.b)
+		e.cache = make([]atomic.Pointer[stateContent], e.len())
 	}
 	return s, err
 }
 
 // DecodeNoCopy is like [Decode], but saves copying a map. The result, and the states and register values derived from
-// it, may alias b, which must not change while they are in use.
+// it, may alias b, which must not change while they are in use. [State.Field] decodes its field on every call.
 func DecodeNoCopy(b []byte) (State, error) {
 	r := reader{b: b}
 	var s State

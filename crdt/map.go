@@ -3,7 +3,6 @@ package crdt
 import (
 	"bytes"
 	"cmp"
-	"slices"
 	"sort"
 	"strings"
 
@@ -94,7 +93,7 @@ func (m fieldMap) get(f Field) stateContent {
 		return m.changed[i].store
 	}
 	if i, found := m.encoded.find(f); found {
-		return m.encoded.decode(i)
+		return m.encoded.decodeCached(i)
 	}
 	return stateContent{}
 }
@@ -141,7 +140,7 @@ func (m fieldMap) walk(visitEncoded func(from, to int), visitChanged func(*field
 	next := 0
 	for i := range m.changed {
 		f := &m.changed[i]
-		at, found := m.encoded.find(f.Field)
+		at, found := m.encoded.findFrom(f.Field, next)
 		visitEncoded(next, at)
 		next = at
 		if found {
@@ -174,17 +173,62 @@ func mergeFields(a fieldMap, seenA causalContext, b fieldMap, seenB causalContex
 	if a.count == 0 && b.count == 0 {
 		return fieldMap{}
 	}
-	keys := differingFields(a.encoded, b.encoded)
-	for _, changed := range [...][]field{a.changed, b.changed} {
-		for i := range changed {
-			keys = append(keys, changed[i].Field)
+	differing := differingFields(a.encoded, b.encoded)
+	merged := fieldMap{a.encoded, make([]field, 0, max(len(differing), len(a.changed), len(b.changed))), a.encoded.len()}
+	x := fieldCursor{encoded: a.encoded, changed: a.changed}
+	y := fieldCursor{encoded: b.encoded, changed: b.changed}
+	for len(differing)+len(x.changed)+len(y.changed) > 0 {
+		f := firstField(differing, x.changed, y.changed)
+		if len(differing) > 0 && differing[0] == f {
+			differing = differing[1:]
+		}
+		inA, replacesEncoded := x.advanceTo(f)
+		inB, _ := y.advanceTo(f)
+		content := mergeContents(inA, seenA, inB, seenB)
+		if replacesEncoded {
+			merged.count--
+		}
+		if !content.isEmpty() {
+			merged.count++
+		}
+		if !content.isEmpty() || replacesEncoded {
+			merged.changed = append(merged.changed, field{f, content})
 		}
 	}
-	slices.SortFunc(keys, Field.compare)
-	keys = slices.Compact(keys)
-	merged := make([]field, len(keys))
-	for i, f := range keys {
-		merged[i] = field{f, mergeContents(a.get(f), seenA, b.get(f), seenB)}
+	return merged
+}
+
+// firstField returns the lowest field in three sorted lists.
+func firstField(keys []Field, a, b []field) (first Field) {
+	if len(keys) > 0 {
+		first = keys[0]
 	}
-	return a.with(merged)
+	for _, fields := range [...][]field{a, b} {
+		if len(fields) > 0 && (first.Kind == 0 || fields[0].compare(first) < 0) {
+			first = fields[0].Field
+		}
+	}
+	return first
+}
+
+// A fieldCursor reads fields of a fieldMap in ascending order, which saves searching for them.
+type fieldCursor struct {
+	encoded *encodedFields
+	next    int     // the index of the first encoded field that the cursor has not passed
+	changed []field // the changed fields that the cursor has not passed
+}
+
+// advanceTo returns the content of f, and reports whether the encoding has f. It must not skip a changed field.
+func (c *fieldCursor) advanceTo(f Field) (content stateContent, isEncoded bool) {
+	c.next, isEncoded = c.encoded.findFrom(f, c.next)
+	if len(c.changed) > 0 && c.changed[0].Field == f {
+		content = c.changed[0].store
+		c.changed = c.changed[1:]
+	} else if isEncoded {
+		content = c.encoded.decode(c.next)
+	}
+	if isEncoded {
+		c.next++
+	}
+	return content, isEncoded
 }

@@ -28,7 +28,8 @@ type Mutation struct {
 	// TTL, if not zero, makes the whole value expire that long after the change, in whole milliseconds. State.Apply
 	// ignores TTL, because the code that stores the state handles expiry.
 	TTL time.Duration
-	// IfNone makes TTL apply only if the value has no expiry yet. State.Apply ignores IfNone.
+	// IfNone makes TTL apply only if the value has no expiry yet, or if the mutation adds to an empty set or map.
+	// State.Apply ignores IfNone.
 	IfNone bool
 }
 

@@ -34,7 +34,7 @@ func (r *reader) validateAndIndexFields() fieldMap {
 		}
 	}
 	starts[n] = uint32(r.off)
-	return fieldMap{encoded: &encodedFields{r.b, r.actors, starts}, count: n}
+	return fieldMap{encoded: &encodedFields{b: r.b, actors: r.actors, starts: starts}, count: n}
 }
 
 // validateFieldsFast is the fast path for validating fields, which is the main cost of reading a large map. It stores
