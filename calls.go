@@ -268,6 +268,8 @@ type ttlIfNoneOption time.Duration
 // TTLIfNone makes a counter, set or map expire d after this change, unless it already has an expiry. If every
 // change passes TTLIfNone, the value expires d after the first change. With [TTL], it would expire d after the
 // latest. If a call has both options, the last one applies.
+//
+// An addition to an empty set or map always starts a new period.
 func TTLIfNone(d time.Duration) ChangeOption { return ttlIfNoneOption(d) }
 
 func (ttlIfNoneOption) counterOption() {}

@@ -278,12 +278,13 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 	}
 	m := w.Mutation
 	alive := siblings.LiveValues(set, now)
-	next, err := applyMutation(dst, w, alive, set.History, newDot)
+	next, wasEmpty, err := applyMutation(dst, w, alive, set.History, newDot)
 	if err != nil {
 		return next, err
 	}
 	next.Deadline = siblings.LatestExpiryMillis(alive)
-	if m.TTL != 0 && (!m.IfNone || next.Deadline == 0) {
+	refills := wasEmpty && !next.Tombstone
+	if m.TTL != 0 && (!m.IfNone || next.Deadline == 0 || refills) {
 		next.Deadline = now.Add(m.TTL).UnixMilli()
 	}
 	if next.Tombstone {
@@ -316,38 +317,45 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 
 // applyMutation applies w's mutation to the live values, ignoring size limits and TTL. seen is the key's version
 // history. An emptied set or map is returned with Tombstone set, and with its CRDT state still in Value.
-func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
+// wasEmpty reports whether the live values were an empty set or map.
+func applyMutation(
+	dst []byte, w *Write, alive []vclock.Sibling, seen vclock.History, issue dotIssuer,
+) (next vclock.Sibling, wasEmpty bool, err error) {
 	if len(alive) == 1 && w.Mutation.Kind == crdt.SetKind {
 		if before, err := crdt.ParseSet(alive[0].Value); err == nil {
-			return applyToEncodedSet(dst, w, before, seen, issue)
+			next, err = applyToEncodedSet(dst, w, before, seen, issue)
+			return next, before.Len() == 0, err
 		}
 	}
 	if len(alive) == 1 && w.Mutation.Kind == crdt.CounterKind {
 		if before, ok := crdt.ParseCounter(alive[0].Value); ok {
-			return applyToEncodedCounter(dst, w, before, seen, issue)
+			next, err = applyToEncodedCounter(dst, w, before, seen, issue)
+			return next, false, err
 		}
 		if n, ok := crdt.ParseCount(alive[0].Value); ok {
-			return convertNumberToCounterAndApply(dst, w, n, seen, issue)
+			next, err = convertNumberToCounterAndApply(dst, w, n, seen, issue)
+			return next, false, err
 		}
 	}
 	if len(alive) == 1 && len(alive[0].Value) == 0 && w.Mutation.Field.Kind == crdt.ScalarKind {
 		// As for Redis's HSET, an empty string is a value of another type.
-		return vclock.Sibling{}, errs.FromCRDTError(w.Key, crdt.ErrMalformed)
+		return next, false, errs.FromCRDTError(w.Key, crdt.ErrMalformed)
 	}
 	before, err := siblings.MergeCRDTs(alive)
 	if err != nil {
-		return vclock.Sibling{}, errs.FromCRDTError(w.Key, err)
+		return next, false, errs.FromCRDTError(w.Key, err)
 	}
 	dot, ended, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
 	if err != nil {
-		return vclock.Sibling{}, err
+		return next, false, err
 	}
 	after, err := before.See(seen).TakeOver(*w.Mutation, dot, ended)
 	if err != nil {
-		return vclock.Sibling{}, errs.FromCRDTError(w.Key, err)
+		return next, false, errs.FromCRDTError(w.Key, err)
 	}
 	mayEmpty := !addsCRDTItem(w.Mutation)
-	return vclock.Sibling{Dot: dot, Value: after.Append(dst), Tombstone: mayEmpty && siblings.IsEmptyCollection(after)}, nil
+	next = vclock.Sibling{Dot: dot, Value: after.Append(dst), Tombstone: mayEmpty && siblings.IsEmptyCollection(after)}
+	return next, before.Kind() != 0 && siblings.IsEmptyCollection(before), nil
 }
 
 // applyToEncodedSet is the fast path of applyMutation for a set without siblings. It avoids decoding the set.

@@ -21,7 +21,7 @@ func TestFirstChangeTakesOverTheOnlyTotal(t *testing.T) {
 
 	alive := []vclock.Sibling{{Dot: former, Value: before.Append(nil)}}
 	issue := func(uint64) (vclock.Dot, func(vclock.Dot) bool, error) { return present, ended, nil }
-	next, err := applyMutation(nil, &Write{Mutation: &m}, alive, before.Context(), issue)
+	next, _, err := applyMutation(nil, &Write{Mutation: &m}, alive, before.Context(), issue)
 	require.NoError(t, err)
 	require.Equal(t, want.Append(nil), next.Value)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -104,6 +105,34 @@ func TestSimEmptiedCollectionKeepsItsExpiry(t *testing.T) {
 		time.Sleep(ttl)
 		for it := range db(c, 0).Scan(ctx) {
 			t.Errorf("a scan finds %v", it)
+		}
+	})
+}
+
+func TestSimRefillWithTTLIfNoneStartsANewPeriod(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		awaitWhole(c)
+		for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum} {
+			for i, r := range removals() {
+				if !r.remove.Remove && r.remove.Drop == nil {
+					continue
+				}
+				key := fmt.Sprint(level, i)
+				expiryAfter := func(m crdt.Mutation) time.Time {
+					m.TTL = time.Minute
+					m.IfNone = true
+					require.NoError(t, db(c, 0).Mutate(ctx, key, m, level))
+					time.Sleep(time.Second)
+					it, err := db(c, 1).Get(ctx, key, kvstore.All)
+					require.NoError(t, err, key)
+					return it.Expires
+				}
+				first := expiryAfter(r.add)
+				for _, m := range []crdt.Mutation{r.add, r.remove, r.remove} {
+					require.Equal(t, first, expiryAfter(m), key)
+				}
+				require.Greater(t, expiryAfter(r.add).Sub(first), 3*time.Second, key)
+			}
 		}
 	})
 }

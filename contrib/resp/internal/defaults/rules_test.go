@@ -159,7 +159,8 @@ func changing(k kind, change func(*op, *value)) rule {
 		if next.empty() && o.ttl == 0 && !v.expiry.isSet() {
 			return writes(value{}, done)
 		}
-		if o.ttl != 0 && !(o.keepsTTL && v.expiry.isSet()) {
+		refills := v.empty() && !next.empty()
+		if o.ttl != 0 && (!o.keepsTTL || !v.expiry.isSet() || refills) {
 			next.expiry = o.expiry()
 		}
 		return writes(next, done)
