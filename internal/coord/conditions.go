@@ -33,13 +33,7 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 		return vclock.Version{}, w.newQuorumFailure().ErrorWithCause(err)
 	}
 	if w.RequestedLevel.MayExceedMajority() {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, deadline)
-		defer cancel()
 		w.Level = c.levelOfConditionalWrite(w)
-		if err := c.readRepairIfLevelAll(ctx, w); err != nil {
-			return vclock.Version{}, withOpName(w.Op, err)
-		}
 	}
 	if refusal := c.precheckCondition(ctx, w); refusal != nil {
 		return vclock.Version{}, refusal

@@ -115,3 +115,20 @@ func TestSimTouchNeedsOnlyAMajority(t *testing.T) {
 		}
 	})
 }
+
+func TestSimConditionAtAllWaitsOnceForADistantOwner(t *testing.T) {
+	sim.RunWhenReady(t, distantOwnerOptions(), func(t *testing.T, c *kvtest.Cluster) {
+		awaitWhole(c)
+		quickestPut := func(level kvstore.Consistency) time.Duration {
+			quickest := time.Hour
+			for i := range 20 {
+				began := time.Now()
+				_, err := db(c, 0).Put(ctx, fmt.Sprint(level, i), nil, kvstore.IfAbsent, level)
+				require.NoError(t, err)
+				quickest = min(quickest, time.Since(began))
+			}
+			return quickest
+		}
+		require.Less(t, quickestPut(kvstore.All), quickestPut(kvstore.AtLeast(3))*5/4)
+	})
+}
