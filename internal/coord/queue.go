@@ -56,6 +56,9 @@ type strongCallQueue struct {
 	hasRejoined bool
 	// wasShared is set once a second call has joined the queue.
 	wasShared bool
+	// endTurnEarly, if not nil, makes the running Update function overlap after all. It does nothing once that
+	// function has returned.
+	endTurnEarly func()
 
 	// runTime estimates how long the key's Update functions take. It is atomic, and needs no lock.
 	runTime updateFuncTimeEstimate
@@ -103,7 +106,11 @@ func (c *strongCall) joinQueueLocked() error {
 	}
 	if c.overrunTime > 0 {
 		q.runTime.observe(c.overrunTime, c.functionWrites)
+		q.runTime.earnOverlaps()
 		q.hasRejoined = true
+		if q.endTurnEarly != nil {
+			q.endTurnEarly()
+		}
 	}
 	q.calls = append(q.calls, c)
 	c.queue = q
@@ -243,20 +250,21 @@ func (c *strongCall) runUserFunction(function func() (writes bool)) {
 	left := make(chan struct{})
 	q := c.queue
 	q.runTime.roundTripNanos.Store(int64(cluster.LongestRoundTrip(q.batch.targets)))
-	lease := c.maxTimeToBlockOtherCalls(q)
 	remaining := c.deadline.Sub(began)
-	if remaining < q.runTime.load() {
-		// Update functions on this key usually need more time than remains until this call's deadline. The call
-		// will probably time out, so do not let it block the other calls for long.
-		lease = initialLease
-	}
-	if !c.hasSlowResult() && q.runTime.shouldOverlap() {
-		lease = overlapAfter
-	}
-	timer := time.AfterFunc(min(lease, remaining), func() {
+	timer := time.AfterFunc(c.lengthOfTurn(q, remaining), func() {
 		c.leaveQueue()
 		close(left)
 	})
+	if !c.hasSlowResult() && q.runTime.expectsSlowIdleRun() {
+		c.shard().Lock()
+		q.runTime.overlapsLeft.Store(max(q.runTime.overlapsLeft.Load()-1, 0))
+		q.endTurnEarly = func() {
+			if timer.Stop() {
+				timer.Reset(min(overlapAfter, remaining) - run.Since(began))
+			}
+		}
+		c.shard().Unlock()
+	}
 	c.coord.life.Calls.Leave()
 	// This cleanup is deferred so that it also runs if the Update function panics.
 	defer func() {
@@ -265,6 +273,9 @@ func (c *strongCall) runUserFunction(function func() (writes bool)) {
 		stopped := timer.Stop()
 		if stopped {
 			q.runTime.observe(took, c.functionWrites)
+			if hasTimeLeft(c.ctx, c.deadline) {
+				q.runTime.earnOverlaps()
+			}
 		} else {
 			<-left
 			c.overrunTime = took

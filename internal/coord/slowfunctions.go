@@ -27,11 +27,17 @@ const overlapAfter = maxBatchTime + time.Millisecond
 // functions may write nothing before later ones overlap.
 const idleRunsAfterWrite = 2
 
+// maxOverlaps is how many functions may start early while none returns. Overlapping can slow an origin down until no
+// function returns in time, and must then stop.
+const maxOverlaps = 16
+
 // An updateFuncTimeEstimate estimates how long a key's Update functions take. It rises immediately and decays gradually.
 type updateFuncTimeEstimate struct {
 	nanos atomic.Int64
 	// idleRunsLeft counts down with each slow function that writes nothing. Below zero, functions overlap.
 	idleRunsLeft atomic.Int32
+	// overlapsLeft is how many more functions may overlap before another one must return.
+	overlapsLeft atomic.Int32
 	// roundTripNanos is the round-trip time to the key's furthest owner, which estimates the cost of a second ballot.
 	roundTripNanos atomic.Int64
 }
@@ -44,8 +50,17 @@ func (r *updateFuncTimeEstimate) observe(took time.Duration, writes bool) {
 	switch {
 	case writes:
 		r.idleRunsLeft.Store(idleRunsAfterWrite)
+		r.overlapsLeft.Store(maxOverlaps)
 	case took >= initialLease:
-		r.idleRunsLeft.Store(max(r.idleRunsLeft.Load()-1, -1))
+		r.idleRunsLeft.Store(max(r.idleRunsLeft.Load()-1, -maxOverlaps))
+	}
+}
+
+// earnOverlaps must follow observe if the function has returned before its call's deadline. The nth slow function in
+// a row that writes nothing earns n overlaps, so a single failure adds little load.
+func (r *updateFuncTimeEstimate) earnOverlaps() {
+	if idleRuns := -r.idleRunsLeft.Load(); idleRuns > 0 {
+		r.overlapsLeft.Store(min(r.overlapsLeft.Load()+idleRuns, maxOverlaps))
 	}
 }
 
@@ -58,9 +73,14 @@ func (r *updateFuncTimeEstimate) hangTimeout() time.Duration {
 	return min(max(2*r.load(), initialLease), maxSharedLease)
 }
 
-// shouldOverlap reports whether the key's next Update function will probably write nothing, and be slow enough to pay
-// for a second ballot.
+// shouldOverlap reports whether the key's next Update function should block other calls only for overlapAfter.
 func (r *updateFuncTimeEstimate) shouldOverlap() bool {
+	return r.expectsSlowIdleRun() && r.overlapsLeft.Load() > 0
+}
+
+// expectsSlowIdleRun reports whether the key's next Update function will probably write nothing, and be slow enough
+// to pay for a second ballot.
+func (r *updateFuncTimeEstimate) expectsSlowIdleRun() bool {
 	return r.idleRunsLeft.Load() < 0 && r.load() >= initialLease+time.Duration(r.roundTripNanos.Load())
 }
 
@@ -108,6 +128,18 @@ func (c *strongCall) maxTimeToBlockOtherCalls(q *strongCallQueue) time.Duration 
 		return c.lease
 	}
 	return max(c.lease, q.runTime.hangTimeout())
+}
+
+// lengthOfTurn returns how long the call's Update function may run before the other calls continue without it.
+func (c *strongCall) lengthOfTurn(q *strongCallQueue, timeLeft time.Duration) time.Duration {
+	switch {
+	case !c.hasSlowResult() && q.runTime.shouldOverlap():
+		return min(overlapAfter, timeLeft)
+	case timeLeft < q.runTime.load():
+		// The call will probably time out, so do not let it block the other calls for long.
+		return min(initialLease, timeLeft)
+	}
+	return min(c.maxTimeToBlockOtherCalls(q), timeLeft)
 }
 
 func anyHasSentWrite(calls []*strongCall) bool {

@@ -178,3 +178,73 @@ func TestSimFunctionsDoNotOverlapBetweenDistantOwners(t *testing.T) {
 		require.GreaterOrEqual(t, served.Load(), int64(calls*interval/(work+2*distance)))
 	})
 }
+
+// A sharedOrigin divides two cores among its queries. The first fails, as do those that begin before downUntil.
+type sharedOrigin struct {
+	downUntil time.Time
+	running   atomic.Int64
+	used      atomic.Bool
+}
+
+func (o *sharedOrigin) query(ctx context.Context) error {
+	const cores, work, step = 2, 600 * time.Millisecond, 10 * time.Millisecond
+	o.running.Add(1)
+	defer o.running.Add(-1)
+	if !o.used.Swap(true) || time.Now().Before(o.downUntil) {
+		time.Sleep(work)
+		return errors.New("the origin is down")
+	}
+	for left := work; left > 0 && ctx.Err() == nil; left -= step * cores / time.Duration(max(o.running.Load(), cores)) {
+		time.Sleep(step)
+	}
+	return ctx.Err()
+}
+
+// After a failure, overlapping functions must not keep an origin too busy to answer any of them.
+func TestSimFailedFillStartsNoStampede(t *testing.T) {
+	const calls, interval = 500, 20 * time.Millisecond
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		for way, callers := range [][]kvstore.KV{{db(c, 0)}, {db(c, 0), db(c, 1), db(c, 2)}, {c.Client(nil)}} {
+			for _, test := range []struct {
+				outage    time.Duration
+				minServed int64
+			}{{0, calls * 3 / 4}, {2 * time.Second, calls / 3}} {
+				key := fmt.Sprint(way, " ", test.outage)
+				origin := sharedOrigin{downUntil: time.Now().Add(test.outage)}
+				var served atomic.Int64
+				together(calls, func(i int) {
+					time.Sleep(interval * time.Duration(i))
+					ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+					defer cancel()
+					_, err := callers[i%len(callers)].Update(ctx, key, func(it kvstore.Item) ([]byte, error) {
+						if it.Found() {
+							return nil, errDeclined
+						}
+						return []byte("page"), origin.query(ctx)
+					})
+					if err == nil || errors.Is(err, errDeclined) {
+						served.Add(1)
+					}
+				})
+				t.Logf("%s: %d served", key, served.Load())
+				assert.GreaterOrEqual(t, served.Load(), test.minServed, key)
+			}
+		}
+	})
+}
+
+func TestSimBusyKeyReportsAnOriginThatStaysDown(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		kv := c.Client(nil)
+		together(300, func(i int) {
+			time.Sleep(time.Duration(i) * time.Second / 30)
+			ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+			defer cancel()
+			_, err := kv.Update(ctx, "k", func(kvstore.Item) ([]byte, error) {
+				time.Sleep(200 * time.Millisecond)
+				return nil, errDeclined
+			})
+			assert.ErrorIs(t, err, errDeclined)
+		})
+	})
+}
