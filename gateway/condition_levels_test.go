@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"example.com/kvstore"
+	"example.com/kvstore/client"
 	"example.com/kvstore/kvtest"
 )
 
@@ -79,5 +80,50 @@ func TestRetriesOfABusyKeyDoNotDelayOtherKeys(t *testing.T) {
 			races.Go(func() { assert.Less(t, race(fmt.Sprint(i), 3), 500*time.Millisecond, i) })
 		}
 		races.Wait()
+	})
+}
+
+func TestBusyKeyKeepsUpAndWaitsForTheLevel(t *testing.T) {
+	const distance = 40 * time.Millisecond
+	o := &kvtest.Options{Distance: func(from, to int) time.Duration { return time.Duration(max(from, to)/2) * distance }}
+	kvtest.Run(t, 1, o, func(cl *kvtest.Cluster) {
+		cl.Settle()
+		for _, kv := range []kvstore.KV{cl.Node(0).DB(), cl.Client(&client.Options{SeedsOnly: true}, 0)} {
+			c := caller{cl.T, Handler(kv, nil)}
+			c.want(204, "PUT /kv/k", "v")
+			for _, level := range []string{"all", "3"} {
+				var writers sync.WaitGroup
+				for range 200 {
+					writers.Go(func() {
+						began := time.Now()
+						c.want(204, "PUT /kv/k?level="+level, "v", "If-Match: *")
+						assert.Greater(t, time.Since(began), distance)
+						assert.Less(t, time.Since(began), time.Second)
+					})
+					time.Sleep(8 * time.Millisecond)
+				}
+				writers.Wait()
+			}
+		}
+	})
+}
+
+// With siblings, an Update at All is causal, so the losers of a race must not use one.
+func TestBusyKeyWithSiblingsUsesNoUpdate(t *testing.T) {
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Conflicts = kvstore.KeepSiblings }}
+	kvtest.Run(t, 1, o, func(cl *kvtest.Cluster) {
+		cl.Settle()
+		for _, kv := range []kvstore.KV{cl.Node(0).DB(), cl.Client(nil)} {
+			c := caller{cl.T, Handler(kv, nil)}
+			c.want(204, "PUT /kv/k", "v")
+			var writers sync.WaitGroup
+			for range 2 * maxConditionalWrites {
+				writers.Go(func() { c.want(204, "PUT /kv/k?level=all", "v", "If-Match: *") })
+			}
+			writers.Wait()
+		}
+		for _, n := range cl.Nodes() {
+			assert.Zero(t, n.DB().Metrics().Updates)
+		}
 	})
 }

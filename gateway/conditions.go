@@ -11,6 +11,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/web"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 )
 
 // This file implements the preconditions of RFC 9110, section 13.
@@ -139,51 +141,45 @@ func (c *call) preconditionOption() kvstore.WriteOption {
 var errPrecondition = errors.New("the precondition is false")
 
 // writeConditionally executes a PUT or DELETE with preconditions. Simple preconditions become kvstore.IfAbsent or
-// kvstore.IfUnchanged. All others are evaluated inside an atomic Update, if the request's level allows one.
-func (c *call) writeConditionally(value []byte) (version kvstore.Version, err error) {
-	deletes := c.r.Method == http.MethodDelete
+// kvstore.IfUnchanged. The gateway evaluates all others itself.
+func (c *call) writeConditionally(value []byte) (kvstore.Version, error) {
 	condition := c.preconditionOption()
-	putOptions := putOrDeleteOptions[kvstore.PutOption](&c.params)
-	updateLevel, canUpdate := c.levelOfAtomicUpdate()
-	var it kvstore.Item
-	switch {
-	case condition != nil:
-		version, err = c.putOrDeleteIf(condition, value)
-	case !canUpdate:
-		return c.readAndWriteIfUnchanged(value)
-	default:
-		if updateLevel != kvstore.Strong {
-			// In a cluster with an old format, such an Update is atomic only after the first call at Strong.
-			if _, err := c.handler.kv.Get(c.ctx, c.key, kvstore.Strong); err != nil && !errors.Is(err, kvstore.ErrNotFound) {
-				return version, err
-			}
+	if condition == nil {
+		level := c.levelOfConditionalWrite()
+		if level == kvstore.Strong {
+			return c.updateIfPreconditionsHold(value, level)
 		}
-		var wrote kvstore.Item
-		wrote, err = c.handler.kv.Update(c.ctx, c.key, func(current kvstore.Item) ([]byte, error) {
-			it = current
-			switch {
-			case !c.satisfiesIfMatch(it) || !c.satisfiesIfNoneMatch(it):
-				return nil, errPrecondition
-			case deletes:
-				return nil, kvstore.DeleteKey
-			}
-			return value, nil
-		}, append(putOptions, updateLevel)...)
-		version = wrote.Version
+		return c.readAndWriteIfUnchanged(value, level)
 	}
-	conflict, refused := errors.AsType[*kvstore.ConflictError](err)
-	certain := kvstore.OutcomeOf(err) == kvstore.NotApplied
-	switch {
-	case refused && certain && condition != nil:
+	version, err := c.putOrDeleteIf(condition, value)
+	if conflict, refused := errors.AsType[*kvstore.ConflictError](err); refused && kvstore.OutcomeOf(err) == kvstore.NotApplied {
 		return version, c.rejectFailedPrecondition(conflict.Item)
+	}
+	return version, err
+}
+
+// updateIfPreconditionsHold evaluates the preconditions inside an Update, which must be atomic at the given level.
+func (c *call) updateIfPreconditionsHold(value []byte, level kvstore.Consistency) (kvstore.Version, error) {
+	var it kvstore.Item
+	wrote, err := c.handler.kv.Update(c.ctx, c.key, func(current kvstore.Item) ([]byte, error) {
+		it = current
+		switch {
+		case !c.satisfiesIfMatch(it) || !c.satisfiesIfNoneMatch(it):
+			return nil, errPrecondition
+		case c.r.Method == http.MethodDelete:
+			return nil, kvstore.DeleteKey
+		}
+		return value, nil
+	}, append(putOrDeleteOptions[kvstore.PutOption](&c.params), level)...)
+	switch {
 	case !errors.Is(err, errPrecondition):
-		return version, err
-	case certain:
-		return version, c.rejectFailedPrecondition(it)
+		return wrote.Version, err
+	case kvstore.OutcomeOf(err) == kvstore.NotApplied:
+		return wrote.Version, c.rejectFailedPrecondition(it)
 	}
 	// Report an unknown outcome, because status 412 would promise that nothing was written. The precondition is
 	// false now, but an earlier attempt of this Update passed it and may have taken effect.
-	return version, kvstore.NewConflictError(it, kvstore.Unknown)
+	return wrote.Version, kvstore.NewConflictError(it, kvstore.Unknown)
 }
 
 func (c *call) putOrDeleteIf(condition kvstore.WriteOption, value []byte) (kvstore.Version, error) {
@@ -193,18 +189,41 @@ func (c *call) putOrDeleteIf(condition kvstore.WriteOption, value []byte) (kvsto
 	return c.handler.kv.Put(c.ctx, c.key, value, append(putOrDeleteOptions[kvstore.PutOption](&c.params), condition)...)
 }
 
-// levelOfAtomicUpdate returns a level at which an Update is atomic, and satisfies the request's level or else the
-// node's default. It returns false if no such level is known.
-func (c *call) levelOfAtomicUpdate() (level kvstore.Consistency, ok bool) {
-	level = c.level
-	db, embedded := bridge.Observed(c.handler.kv).(*kvstore.DB)
-	if embedded && level == kvstore.Default {
+// levelOfConditionalWrite returns the request's level or else the node's default. It returns Strong if a majority
+// satisfies that level, and All if the level counts all owners.
+func (c *call) levelOfConditionalWrite() kvstore.Consistency {
+	level := c.level
+	store := bridge.Observed(c.handler.kv)
+	if db, embedded := store.(*kvstore.DB); embedded && level == kvstore.Default {
 		level = db.Settings().Write
 	}
-	if level == kvstore.All || level == kvstore.EachQuorum {
-		return level, embedded && !db.KeepsSiblings()
+	owners := 2 // A majority satisfies AtLeast(2) in any cluster.
+	if s, ok := store.(interface{ Ring() *ring.Ring }); ok {
+		if r := s.Ring(); r != nil {
+			owners = max(owners, len(r.Owners(0)))
+		}
 	}
-	return kvstore.Strong, level <= kvstore.AtLeast(2)
+	switch {
+	case level == kvstore.All, level == kvstore.EachQuorum:
+	case level <= kvstore.AtLeast(replica.Majority(owners)):
+		return kvstore.Strong
+	case level == kvstore.AtLeast(owners):
+		return kvstore.All
+	}
+	return level
+}
+
+// isUpdateAtomicAt reports whether an Update at a level above a majority is known to be atomic. In a cluster with an
+// old format, that also takes an earlier call at Strong.
+func (c *call) isUpdateAtomicAt(level kvstore.Consistency) bool {
+	if level != kvstore.All && level != kvstore.EachQuorum {
+		return false
+	}
+	store := bridge.Observed(c.handler.kv)
+	if db, embedded := store.(*kvstore.DB); embedded {
+		return !db.KeepsSiblings()
+	}
+	return bridge.IsClientOfLastWriterWins(store)
 }
 
 // maxConditionalWrites limits how often one request loses the race for its key before it reports the conflict.
@@ -215,12 +234,16 @@ const maxRetryWait = 30 * time.Second
 
 // readAndWriteIfUnchanged evaluates the preconditions on the current item, and writes only if that item is still
 // current. Unlike an Update, it is atomic at any level and with any resolver, but concurrent requests race.
-func (c *call) readAndWriteIfUnchanged(value []byte) (kvstore.Version, error) {
+func (c *call) readAndWriteIfUnchanged(value []byte, level kvstore.Consistency) (kvstore.Version, error) {
 	it, err := c.handler.kv.Get(c.ctx, c.key, kvstore.Strong)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
 		return kvstore.Version{}, err
 	}
 	for attempt := 1; c.satisfiesIfMatch(it) && c.satisfiesIfNoneMatch(it); attempt++ {
+		if attempt == 2 && c.isUpdateAtomicAt(level) {
+			// Concurrent Updates share a ballot, so they keep up with a busy key.
+			return c.updateIfPreconditionsHold(value, level)
+		}
 		if attempt == 2 {
 			// The losers of a race retry one at a time. Otherwise all but one of them would lose again.
 			unlock, err := c.handler.retryTurns.Lock(c.ctx, c.key, run.Now().Add(maxRetryWait))

@@ -29,3 +29,7 @@ var (
 	// other values.
 	StatesOnlyOption any
 )
+
+// IsClientOfLastWriterWins reports whether store is a *client.Client whose nodes are known to keep no siblings. Package
+// client replaces it in its init function.
+var IsClientOfLastWriterWins = func(store any) bool { return false }
