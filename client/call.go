@@ -144,7 +144,7 @@ func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
 	// node may reject the write as expired while the client is still waiting. The rejection carries the node's
 	// current time, so correct the estimate and retry once.
 	for again := false; ; again = true {
-		q.Deadline = r.clock.toNodeDeadline(t.deadline)
+		q.Deadline = r.clock.toNodeDeadline(t.deadline.Add(-t.replyMargin))
 		err := t.roundTrip(r, q, p)
 		if err == nil || p.ClockReading == 0 {
 			return err

@@ -115,3 +115,50 @@ func TestPlainPutCanSucceedJustBeforeItsDeadline(t *testing.T) {
 		require.Greater(t, succeeded, puts/2)
 	})
 }
+
+func TestTimeoutAtACutOffNodeIsRetriedElsewhere(t *testing.T) {
+	for name, write := range map[string]func(context.Context, kvstore.Store) error{
+		"a conditional put": func(ctx context.Context, kv kvstore.Store) error {
+			return errOf(kv.Put(ctx, "k", nil, kvstore.IfAbsent))
+		},
+		"an addition": func(ctx context.Context, kv kvstore.Store) error { return kv.Counter("k").Add(ctx, 1) },
+		"an Update": func(ctx context.Context, kv kvstore.Store) error {
+			return errOf(kv.Update(ctx, "k", func(kvstore.Item) ([]byte, error) { return nil, nil }))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			quick := &kvtest.Options{MaxDelay: 300 * time.Microsecond, MaxSync: 300 * time.Microsecond}
+			sim.RunWhenReady(t, quick, func(t *testing.T, c *kvtest.Cluster) {
+				cl := c.Client(nil)
+				require.NoError(t, cl.Delete(ctx, "k", kvstore.Strong))
+				time.Sleep(5 * time.Second)
+				c.Partition([]int{int(owners(cl.Ring(), "k")[0])})
+				defer c.Heal()
+				short, cancel := context.WithTimeout(ctx, 800*time.Millisecond)
+				defer cancel()
+				require.NoError(t, write(short, cl))
+				require.EqualValues(t, 1, cl.Metrics().Retries)
+			})
+		})
+	}
+}
+
+func TestHopelessRetryKeepsTheOutcomeKnown(t *testing.T) {
+	for _, othersHang := range []bool{false, true} {
+		sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+			cl := c.Client(nil)
+			require.NoError(t, cl.Delete(ctx, "k", kvstore.Strong))
+			c.Partition([]int{0}, []int{1}, []int{2})
+			defer c.Heal()
+			if othersHang {
+				for _, other := range owners(cl.Ring(), "k")[1:] {
+					c.Freeze(int(other), time.Second)
+				}
+			}
+			short, cancel := context.WithTimeout(ctx, 800*time.Millisecond)
+			defer cancel()
+			_, err := cl.Put(short, "k", nil, kvstore.IfAbsent)
+			requireFailure(t, err, kvstore.ErrTimeout, kvstore.NotApplied)
+		})
+	}
+}

@@ -214,7 +214,8 @@ func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, er
 	// Retry a write only if all later writes to its key are retried too. Otherwise it could overwrite them.
 	settled := map[string]bool{}
 	for _, i := range slices.Backward(subBatch) {
-		if key := b.entries[i].Key; isSafeToRetry(b.failed[i]) && !settled[key] {
+		mayRetry := isSafeToRetry(b.failed[i]) || isTimeoutWithoutQuorum(b.failed[i])
+		if key := b.entries[i].Key; mayRetry && !settled[key] {
 			retry = append(retry, i)
 			err = b.failed[i]
 		} else if b.op == wire.Apply {

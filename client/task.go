@@ -22,6 +22,8 @@ const (
 	// The delay before a retry starts at firstBackoff and is multiplied by backoffFactor each time.
 	firstBackoff  = 4 * time.Millisecond
 	backoffFactor = 3
+	// minTimeForLastAttempt must remain for a retry after a timeout. With less, a write would rarely finish.
+	minTimeForLastAttempt = 15 * time.Millisecond
 	// outageGracePeriod is how long calls keep waiting for a ready node after the client has lost its last one.
 	// Once the outage has lasted longer, calls fail immediately.
 	outageGracePeriod = 5 * time.Second
@@ -42,6 +44,10 @@ type task struct {
 	// isRedirect reports that the last attempt never reached its node, or was lost with the connection. Retrying it
 	// adds no load, so it does not use the retry budget.
 	isRedirect bool
+	// hasRunFunction is set once an Update's function has run. After a timeout there is no time to run it again.
+	hasRunFunction bool
+	// replyMargin makes the node give up on a write that much earlier, so that its answer arrives in time.
+	replyMargin time.Duration
 }
 
 // beginTask creates the state for one API call. A call without a key is routed by a random hash, which spreads such
@@ -106,6 +112,9 @@ func (t *task) runWithRetries(attempt func(*route) error) error {
 		t.isRedirect = false
 		err = attempt(r)
 		r.health.updateCircuitBreaker(err)
+		if isTimeoutWithoutQuorum(err) && n < maxAttempts && !t.hasRunFunction {
+			return t.retryTimeoutElsewhere(r, err, attempt)
+		}
 		if !isSafeToRetry(err) || n == maxAttempts || !r.Ready || t.deadline.Sub(run.Now()) < 2*pause {
 			return err
 		}
@@ -121,6 +130,47 @@ func (t *task) runWithRetries(attempt func(*route) error) error {
 		}
 		t.avoid = append(t.avoid, r.Node)
 	}
+}
+
+// retryTimeoutElsewhere makes a last attempt after a node has given up on the other owners, just before the call's
+// deadline. That node may be cut off. Unless the attempt changes the outcome, it returns timeout, which names those owners.
+func (t *task) retryTimeoutElsewhere(failed *route, timeout error, attempt func(*route) error) error {
+	t.avoid = append(t.avoid, failed.Node)
+	t.bundled = false
+	r, cost := t.client.members.table.Load().chooseRoute(&t.routeCriteria, monotonicNow())
+	if cost >= costTried || t.deadline.Sub(run.Now()) < minTimeForLastAttempt || !t.client.retries.trySpend() {
+		return timeout
+	}
+	t.client.count.retries.Add(1)
+	if t.opName != coord.OpGet && t.opName != coord.OpScan && !t.readsQuickly(r) {
+		return timeout
+	}
+	t.replyMargin = t.deadline.Sub(run.Now()) / 5
+	err := attempt(r)
+	if isTransient(err) && kvstore.OutcomeOf(err) == kvstore.NotApplied {
+		return timeout
+	}
+	return err
+}
+
+// readsQuickly reports whether r's node reads the call's key in a third of the remaining time. Otherwise a write
+// would probably time out there too, and its outcome would no longer be known.
+func (t *task) readsQuickly(r *route) bool {
+	probe := *t
+	probe.deadline = run.Now().Add(t.deadline.Sub(run.Now()) / 3)
+	var cancel context.CancelFunc
+	probe.ctx, cancel = context.WithDeadline(t.ctx, probe.deadline)
+	defer cancel()
+	q := wire.Request{Op: wire.Get}
+	q.Key = t.key
+	q.Level = coord.One // A quorum read might wait for the node that is cut off.
+	return !isTransient(probe.roundTrip(r, &q, new(wire.Reply))) && probe.ctx.Err() == nil
+}
+
+// isTimeoutWithoutQuorum reports whether a node has waited in vain for enough owners, and has applied nothing.
+func isTimeoutWithoutQuorum(err error) bool {
+	q, ok := err.(*kvstore.QuorumError)
+	return ok && q.Received < q.Required && errors.Is(q, errs.Timeout) && kvstore.OutcomeOf(q) == kvstore.NotApplied
 }
 
 // isTransient reports whether a request that failed with err might succeed later or on another node.

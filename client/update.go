@@ -98,6 +98,7 @@ func (u *updateTask) attempt(r *route) error {
 	// unless the node's final reply says that nothing was stored.
 	for sentValue := false; err == nil && p.More; {
 		u.item = itemFromWire(u.key, &p.Item)
+		u.hasRunFunction = true
 		began := run.Now()
 		value, funcErr := u.fn(u.item)
 		u.stopwatch.RecordUpdateFuncRun(began)
