@@ -71,7 +71,7 @@ type Usage struct {
 	Coverage float64 `json:"coverage"`
 	Total    Size    `json:"total"`
 	// Prefixes lists the key prefixes that hold the most data. A key with no "/" or ":" after UsageOptions.Prefix
-	// is counted under UsageOptions.Prefix itself. If that is empty, such a group is counted under its own name.
+	// is counted under UsageOptions.Prefix itself. If that is empty, the ten largest such groups have their own rows.
 	Prefixes []PrefixSize `json:"prefixes"`
 	// Other is the part of Total that is not listed in Prefixes. It is zero unless there are more than about 5,000
 	// prefixes, or 100,000 with UsageOptions.Exact. Beyond that limit, some keys of a small listed prefix may be

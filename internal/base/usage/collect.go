@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/report"
@@ -80,7 +81,11 @@ func Collect(o *report.UsageOptions, fetch func(Query) (QueryResult, error)) (re
 func fillReport(u *report.Usage, c Counts) {
 	u.Total = c.Total
 	u.Other = c.Dropped
-	u.Prefixes = c.Prefixes
+	for _, g := range c.Groups {
+		u.Largest = append(u.Largest, g.NamedSize)
+	}
+	u.Largest = keepLargest(u.Largest)
+	u.Prefixes = splitOffLargestGroups(c.Prefixes, u.Largest)
 	slices.SortStableFunc(u.Prefixes, func(a, b report.PrefixSize) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	for i := range u.Prefixes {
 		if p := &u.Prefixes[i]; len(p.Prefix) > report.MaxNameBytes {
@@ -88,9 +93,38 @@ func fillReport(u *report.Usage, c Counts) {
 			p.Truncated = true
 		}
 	}
-	for _, g := range c.Groups {
-		u.Largest = append(u.Largest, g.NamedSize)
-	}
-	u.Largest = append(keepLargest(u.Largest), c.Keys...)
+	u.Largest = append(u.Largest, c.Keys...)
 	slices.SortFunc(u.Largest, compareLargestFirst)
+}
+
+// maxGroupRows is how many groups without a separator get their own rows. A row for each of many small groups would
+// hide what they add up to.
+const maxGroupRows = 10
+
+// splitOffLargestGroups moves the largest groups out of the row of the empty prefix, into rows of their own.
+func splitOffLargestGroups(rows []report.PrefixSize, largestFirst []report.NamedSize) []report.PrefixSize {
+	indexOf := func(prefix report.Text) int {
+		return slices.IndexFunc(rows, func(p report.PrefixSize) bool { return p.Prefix == prefix })
+	}
+	rest := indexOf("")
+	if rest < 0 {
+		return rows
+	}
+	limit := len(rows) + maxGroupRows
+	for _, g := range largestFirst {
+		// A group already has a row if a member of version 0.8.0 has counted it.
+		if len(rows) == limit || g.Truncated || strings.ContainsAny(string(g.Group), "/:") || indexOf(g.Group) >= 0 {
+			continue
+		}
+		if g.Bytes >= rows[rest].Bytes {
+			// Nothing else is left in the row. In a sample, the group's estimate can even exceed it.
+			rows[rest].Prefix = g.Group
+			break
+		}
+		g.Keys = min(g.Keys, rows[rest].Keys)
+		rows[rest].Keys -= g.Keys
+		rows[rest].Bytes -= g.Bytes
+		rows = append(rows, report.PrefixSize{Prefix: g.Group, Size: g.Size})
+	}
+	return rows
 }

@@ -90,9 +90,6 @@ func (t *Tally) Add(token uint64, name report.Name, bytes, weight int64) {
 	size := report.Size{Keys: weight, Bytes: weight * bytes}
 	addSize(&t.total, size)
 	end := len(t.keyPrefix) + strings.IndexAny(rest, "/:") + 1
-	if end == 0 && name.Kind == report.GroupKey {
-		end = len(text) // The name of a group is a prefix of its keys, even without a separator.
-	}
 	t.addPrefix(text[:min(end, report.MaxNameBytes+1)], size)
 	t.trackKeyIfAmongLargest(report.NamedSize{Name: name, Size: report.Size{Keys: 1, Bytes: bytes}})
 	if name.Kind == report.GroupKey {

@@ -34,3 +34,27 @@ func TestManyPrefixesAndGroups(t *testing.T) {
 	require.Equal(t, u.Total, sum)
 	require.EqualValues(t, 3*keysPerPart, sum.Keys)
 }
+
+func TestOnlyTheLargestGroupsHaveRows(t *testing.T) {
+	for _, groups := range []int{1, maxGroupRows, maxGroupRows + 1, 30_000} {
+		u, err := Collect(nil, func(q Query) (QueryResult, error) {
+			tally := NewTally(q)
+			tally.Add(0, report.Name{Kind: report.GroupKey, Group: "carts/1"}, 50, 1)
+			for i := range groups {
+				name := report.Name{Kind: report.GroupKey, Group: report.Text(strconv.Itoa(i))}
+				tally.Add(uint64(i+1)<<32, name, int64(100+i), 1)
+			}
+			return QueryResult{Counts: tally.Counts()}, nil
+		})
+		require.NoError(t, err)
+		require.True(t, u.Exact)
+		require.Len(t, u.Prefixes, min(groups, maxGroupRows+1)+1)
+		largest := report.PrefixSize{Prefix: report.Text(strconv.Itoa(groups - 1)), Size: report.Size{Keys: 1, Bytes: int64(99 + groups)}}
+		require.Contains(t, u.Prefixes, largest)
+		var sum report.Size
+		for _, p := range u.Prefixes {
+			addSize(&sum, p.Size)
+		}
+		require.Equal(t, u.Total, sum)
+	}
+}
