@@ -454,3 +454,17 @@ func TestSimSmallNumbersAreRight(t *testing.T) {
 		require.EqualValues(t, 9, statusOf(c).EstimatedKeys, "after a compaction")
 	})
 }
+
+func TestSimSlowScanNamesTheMemberThatDelaysIt(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		db := c.Node(0).DB()
+		sim.PutOrDeleteKeyRange(t, db, 0, 100, false)
+		c.Freeze(2, 400*time.Millisecond)
+		for _, err := range db.Scan(ctx, kvstore.All) {
+			require.NoError(t, err)
+		}
+		slow := slices.DeleteFunc(must(db.SlowCalls(ctx)).Rows, func(s report.SlowCall) bool { return s.Name.Kind != report.Prefix })
+		require.Len(t, slow, 1)
+		require.Regexp(t, "^member "+c.Node(2).ID(), slow[0].WaitedFor)
+	})
+}

@@ -3,6 +3,7 @@ package timing
 import (
 	"context"
 	"math"
+	"slices"
 
 	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/coord"
@@ -64,7 +65,8 @@ func (t *ScanTimer) RecordPage(ctx context.Context, s *Stopwatch, err error) {
 	}
 	t.rec.countFailedCall(ctx, took, err)
 	hasFailed := t.rec.failureKind(err) != nil
-	if hasFailed || !t.ReadsAllKeys() {
+	// A scan of all keys waits for members on every page, so only a page that is slow by itself points to one.
+	if hasFailed || !t.ReadsAllKeys() || took > activity.SlowAfter {
 		if causes := s.findDelayCauses(took, []string{coord.ScanWaitKey}, err); causes != nil {
 			t.total.Causes = causes
 		}
@@ -73,7 +75,7 @@ func (t *ScanTimer) RecordPage(ctx context.Context, s *Stopwatch, err error) {
 	switch {
 	case hasFailed:
 	case t.ReadsAllKeys():
-		causes = []string{activity.AllKeys.String()}
+		causes = append(slices.Clip(causes), activity.AllKeys.String())
 	case causes == nil:
 		causes = []string{activity.WholeGroup.String()}
 	}
