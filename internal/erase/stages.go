@@ -74,7 +74,7 @@ func (j *localErasureJob) proposeCutoffTimestamp(uint64) error {
 }
 
 // awaitArchiveRetention returns the longest retention period in the archive, or 0 if the node has no archive. An owner
-// that has just started waits until it has read the bucket.
+// that has never read the bucket waits until it has.
 func (j *localErasureJob) awaitArchiveRetention() (time.Duration, error) {
 	e := j.eraser
 	if e.archiveKeep == nil {

@@ -72,13 +72,12 @@ func (a *Archiver) lastAuditResult() auditResult {
 }
 
 // LongestRetention returns the longest retention period that applies to any data in the archive. It exceeds Keep
-// after Keep was lowered. isKnown is false until the node has read the bucket, unless the bucket has refused all of
-// the node's uploads, and so holds none of its data.
+// after Keep was lowered. isKnown is false until this or an earlier run has read the bucket, unless the bucket has
+// refused all of the node's uploads, and so holds none of its data.
 func (a *Archiver) LongestRetention() (keep time.Duration, isKnown bool) {
-	if inBucket := a.retentionInBucket.Load(); inBucket != nil {
-		return max(a.Keep, *inBucket), true
-	}
-	return a.Keep, !a.LocalState.get().Stored && a.lastErrorOfStage(stageSend) != nil
+	saved := a.LocalState.get()
+	neverWorked := !saved.Stored && a.lastErrorOfStage(stageSend) != nil
+	return max(a.Keep, saved.Retention), saved.Retention != 0 || neverWorked
 }
 
 // IsCaughtUp reports whether the archive contains everything that it needs from this node, up to the node's last
@@ -111,7 +110,8 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 		return nil, err
 	}
 	m.catalog = catalog
-	m.archiver.retentionInBucket.Store(new(catalog.LongestRetention()))
+	retention := max(m.archiver.Keep, catalog.LongestRetention())
+	m.archiver.LocalState.update(func(r *savedState) { r.Retention = retention })
 	s := &bucketAuditState{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
 	if s.history == nil || !s.isLogArchivedThrough(last.Stream, last.Through) {
 		// The segment just uploaded is missing or unusable, so the bucket may have been emptied. Make the uploader

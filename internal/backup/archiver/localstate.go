@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/base/errs"
@@ -55,6 +56,8 @@ type savedState struct {
 	// PutBack is when the node detected that its data directory had been replaced with an older copy, in Unix
 	// milliseconds, or 0. It is reset once new base backups have brought the archive in line with the node's data.
 	PutBack int64
+	// Retention is the longest retention period in the archive at the last audit, or 0 before the first.
+	Retention time.Duration `json:",omitempty"`
 }
 
 // OpenLocalState loads the archiver's persistent state. It also saves two facts that are known only at this

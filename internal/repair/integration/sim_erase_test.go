@@ -418,3 +418,26 @@ func TestSimCompactWithABucketThatNeverWorked(t *testing.T) {
 		require.Equal(c.T, time.Hour, result.ArchiveKeep)
 	})
 }
+
+// An empty node has no deletes to upload, so it must not wait for the bucket just to learn its retention.
+func TestSimCompactAfterARestartWithoutTheBucket(t *testing.T) {
+	const week = 7 * 24 * time.Hour
+	keep := week
+	bucket := &kvtest.Bucket{}
+	o := &kvtest.Options{Nodes: 1, Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) {
+		o.Archive = &kvstore.Archive{Bucket: bucket, Unencrypted: true, Keep: keep}
+	}}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Settle()
+		time.Sleep(time.Minute)
+		c.Stop(0)
+		keep = time.Hour
+		bucket.SetFaults(kvtest.BucketFaults{Away: true})
+		defer bucket.SetFaults(kvtest.BucketFaults{})
+		c.Restart(0)
+		c.Ready()
+		result, err := c.Node(0).DB().Compact(ctx, nil)
+		require.NoError(c.T, err)
+		require.Equal(c.T, week, result.ArchiveKeep)
+	})
+}
