@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -84,6 +85,7 @@ func TestRetriesOfABusyKeyDoNotDelayOtherKeys(t *testing.T) {
 }
 
 func TestBusyKeyKeepsUpAndWaitsForTheLevel(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const distance = 40 * time.Millisecond
 	o := &kvtest.Options{Distance: func(from, to int) time.Duration { return time.Duration(max(from, to)/2) * distance }}
 	kvtest.Run(t, 1, o, func(cl *kvtest.Cluster) {
@@ -110,6 +112,7 @@ func TestBusyKeyKeepsUpAndWaitsForTheLevel(t *testing.T) {
 
 // With siblings, an Update at All is causal, so the losers of a race must not use one.
 func TestBusyKeyWithSiblingsUsesNoUpdate(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Conflicts = kvstore.KeepSiblings }}
 	kvtest.Run(t, 1, o, func(cl *kvtest.Cluster) {
 		cl.Settle()
