@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // letters draws short words of a few letters.
@@ -26,6 +28,7 @@ func union(a, b []byte) []byte {
 }
 
 func TestCheckMerge(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	set := func(r *rand.Rand) []byte { return union(letters(r), nil) }
 	CheckMerge(t, union, set)
 	CheckMerge(t, func(a, b []byte) []byte {

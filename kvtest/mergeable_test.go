@@ -11,11 +11,13 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
 // Counters, sets and maps through the nodes of a cluster in a storm add up in the end.
 func TestMergeable(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	ctx := context.Background()
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()

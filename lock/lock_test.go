@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
@@ -373,6 +374,7 @@ func TestRefusals(t *testing.T) {
 }
 
 func TestReleaseDuringARenewal(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for _, kv := range []kvstore.KV{c.Node(0).DB(), c.Client(nil)} {
 			for d := time.Duration(0); d < 12*time.Millisecond; d += 500 * time.Microsecond {

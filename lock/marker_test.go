@@ -41,6 +41,7 @@ func TestUncontendedLockReadsOneKey(t *testing.T) {
 }
 
 func TestTryDoesNotOvertakeTheOverflow(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		const count = 210
 		db := c.Node(0).DB()

@@ -56,6 +56,7 @@ func requireNoKeys(t *testing.T, kv kvstore.KV) {
 }
 
 func TestBurstDoesNotSlowHandOvers(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, way := range []string{"embedded", "client", "processes"} {
 		t.Run(way, func(t *testing.T) {
 			if way != "client" {
@@ -94,6 +95,7 @@ func TestBurstDoesNotSlowHandOvers(t *testing.T) {
 const arrivalGap = 30 * time.Millisecond
 
 func TestOverflowKeepsTheOrder(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0))
 		ways := []kvstore.KV{c.Node(1).DB(), c.Client(nil)}
@@ -125,6 +127,7 @@ func TestOverflowKeepsTheOrder(t *testing.T) {
 }
 
 func TestDeadWaitersInAllSegmentsDelayOthersOnce(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0))
 		doomed := c.Client(nil)
@@ -145,6 +148,7 @@ func TestDeadWaitersInAllSegmentsDelayOthersOnce(t *testing.T) {
 }
 
 func TestBacklogDrainsAfterAnOutage(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0))
 		var waiters crowd
@@ -162,6 +166,7 @@ func TestBacklogDrainsAfterAnOutage(t *testing.T) {
 }
 
 func TestLockWorksWithoutItsOverflow(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		_, err := db.Put(ctx, queueName+".next", []byte("a user's"))

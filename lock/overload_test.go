@@ -36,6 +36,7 @@ func timeBurst(t *testing.T, kvs []kvstore.KV, n int, timeout time.Duration) tim
 }
 
 func TestLastingOverload(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, way := range []string{"embedded", "client"} {
 		t.Run(way, func(t *testing.T) {
 			if way == "client" {

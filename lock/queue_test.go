@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
@@ -202,6 +203,7 @@ func TestLockWorksWithoutItsQueue(t *testing.T) {
 }
 
 func TestMoreWaitersThanTheQueueHolds(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0))
 		var waiters sync.WaitGroup

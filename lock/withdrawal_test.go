@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
@@ -68,6 +69,7 @@ func TestWithdrawnWaitersTakeIdleLockAfterOverload(t *testing.T) {
 }
 
 func TestTimeoutsEndAfterBriefOverload(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		began := time.Now()
@@ -125,6 +127,7 @@ func countTimeoutsOfWorkers(t *testing.T, c *kvtest.Cluster, delay time.Duration
 }
 
 func TestShortTimeoutsDoNotFailPatientWaiters(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var hasty sync.WaitGroup
 		for range 3 {
@@ -143,6 +146,7 @@ func TestShortTimeoutsDoNotFailPatientWaiters(t *testing.T) {
 }
 
 func TestSlowHolderFailsOnlyTheWaitersThatItDelaysTooLong(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		timeouts := countTimeoutsOfWorkers(t, c, 1100*time.Millisecond)
 		require.Positive(t, timeouts)

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // space lists all structurally valid sets over a few actors and stamps, each
@@ -52,6 +54,7 @@ func space(actors, stamps, contents int) []Set {
 // what the naive model means, is closed, commutative, associative and idempotent,
 // and agrees with Compare, Covers and the encoding (invariant I2).
 func TestLaws(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	type size struct{ actors, stamps, contents, states int }
 	sizes := []size{{2, 2, 1, 167}, {1, 3, 2, 142}, {2, 1, 2, 37}}
 	if torture {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 )
 
 // A soloist makes clean histories of keys with one writer each: client 0 writes, and reads
@@ -96,6 +97,7 @@ func (s *soloist) overwritten(read *check.Op) (old, by *check.Op) {
 }
 
 func TestLinearizability(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, p := range []struct {
 		name   string
 		broken bool

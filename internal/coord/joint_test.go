@@ -84,6 +84,7 @@ var allLevels = []Level{One, Quorum, All, LocalOne, LocalQuorum, EachQuorum, AtL
 // TestJointNeed: answers are enough during a move just if they would be both before and after it.
 // So any two levels that intersect in one epoch do across consecutive ones.
 func TestJointNeed(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, m := range allMoves() {
 		all, old, next := m.old|m.next, m.targets(m.old), m.targets(m.next)
 		for _, level := range allLevels {

@@ -11,6 +11,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -72,6 +73,7 @@ func (r *race) answer(t writeTally, w Write, stamp uint64, number int) {
 // TestWriteEndsAboveEarlierOnes: however often a write is overtaken, it ends within one attempt more
 // than there are owners, and above each write that was acknowledged before it began.
 func TestWriteEndsAboveEarlierOnes(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for _, forgives := range []bool{false, true} {
 		hidden := 0
 		for owners := 1; owners <= 3; owners++ {

@@ -8,12 +8,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 )
 
 // TestScanOutboxPauses: among tombstones it does so beside clients, but only so long.
 func TestScanOutboxPauses(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		const entries, presentEvery = 80_000, 400
 		paused := func(s *Store, busy bool) time.Duration {

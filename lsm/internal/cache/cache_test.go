@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/offheap"
 	"example.com/kvstore/vclock"
@@ -64,6 +65,7 @@ func requireRecord(t *testing.T, want, got base.Record) {
 // TestAgainstMap does everything at random. What the cache has is what the store
 // has, and its bytes are bounded.
 func TestAgainstMap(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	for seed := range uint64(6) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		s := &store{r: r, all: map[string]base.Record{}}

@@ -10,6 +10,8 @@ import (
 	"github.com/klauspost/compress/s2"
 	"github.com/klauspost/compress/zstd"
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 func zstdFrame(t testing.TB, content []byte, o ...zstd.EOption) []byte {
@@ -140,6 +142,7 @@ func TestS2IsSkippedAndRetried(t *testing.T) {
 
 // The compressible values are zeros, so each skipped one wastes as much as possible.
 func TestSkippingS2CostsLittleSpace(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	noise := randomBytes(1 << 20)
 	zeros := make([]byte, 128<<10)
 	for _, size := range []struct{ noise, zeros int }{

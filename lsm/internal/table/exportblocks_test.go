@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -46,6 +47,7 @@ func copyExcerpt(t testing.TB, b []byte, o WriterOptions, before ...base.Record)
 }
 
 func TestExcerpt(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	recs := halfRandom(20000, 3)
 	r := open(t, WriterOptions{}, recs)
 	paged := r.TopIndex.Reader(r.f, nil)

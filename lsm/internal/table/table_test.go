@@ -439,6 +439,7 @@ func TestEstimatedSize(t *testing.T) {
 // The size of an entry: a figure of the format, so that no change lets it grow
 // unnoticed.
 func TestBytesPerEntry(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	const n = 100_000
 	for _, c := range []struct {
 		actors uint64
