@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/client"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -141,6 +142,27 @@ func TestTimeoutAtACutOffNodeIsRetriedElsewhere(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLateRetryNeedsNoRightToRead(t *testing.T) {
+	o := &kvtest.Options{MaxDelay: 300 * time.Microsecond, MaxSync: 300 * time.Microsecond}
+	o.Configure = func(_ int, o *kvstore.Options) {
+		o.Grants = []kvstore.Grant{{Name: "writer", Tokens: []string{"writer-token"}, Write: []string{"k"}}}
+	}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		cl := c.Client(&client.Options{Token: "writer-token"})
+		require.NoError(t, cl.Delete(ctx, "k", kvstore.Strong))
+		time.Sleep(5 * time.Second)
+		c.Partition([]int{int(owners(cl.Ring(), "k")[0])})
+		defer c.Heal()
+		short, cancel := context.WithTimeout(ctx, 800*time.Millisecond)
+		defer cancel()
+		require.NoError(t, cl.Counter("k").Add(short, 1))
+		require.EqualValues(t, 1, cl.Metrics().Retries)
+		for _, n := range c.Nodes() {
+			require.Zero(t, n.DB().Metrics().Denied)
+		}
+	})
 }
 
 func TestHopelessRetryKeepsTheOutcomeKnown(t *testing.T) {

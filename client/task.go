@@ -142,7 +142,7 @@ func (t *task) retryTimeoutElsewhere(failed *route, timeout error, attempt func(
 		return timeout
 	}
 	t.client.count.retries.Add(1)
-	if t.opName != coord.OpGet && t.opName != coord.OpScan && !t.readsQuickly(r) {
+	if t.opName != coord.OpGet && t.opName != coord.OpScan && !t.answersQuickly(r) {
 		return timeout
 	}
 	t.replyMargin = t.deadline.Sub(run.Now()) / 5
@@ -153,18 +153,16 @@ func (t *task) retryTimeoutElsewhere(failed *route, timeout error, attempt func(
 	return err
 }
 
-// readsQuickly reports whether r's node reads the call's key in a third of the remaining time. Otherwise a write
-// would probably time out there too, and its outcome would no longer be known.
-func (t *task) readsQuickly(r *route) bool {
-	probe := *t
-	probe.deadline = run.Now().Add(t.deadline.Sub(run.Now()) / 3)
-	var cancel context.CancelFunc
-	probe.ctx, cancel = context.WithDeadline(t.ctx, probe.deadline)
-	defer cancel()
-	q := wire.Request{Op: wire.Get}
-	q.Key = t.key
-	q.Level = coord.One // A quorum read might wait for the node that is cut off.
-	return !isTransient(probe.roundTrip(r, &q, new(wire.Reply))) && probe.ctx.Err() == nil
+// answersQuickly reports whether r's node answers in a third of the remaining time. Otherwise a write would probably
+// time out there too, and its outcome would no longer be known.
+func (t *task) answersQuickly(r *route) bool {
+	// Stopping an operation that never began has no effect. Unlike a read, it needs no grant and returns no value.
+	answers, err := sendAsync(r.peer, &wire.Request{Op: wire.Stop, Number: t.client.lastOperationID.Add(1)}, t.deadline)
+	if err != nil {
+		return false
+	}
+	answer, err := run.Wait(t.ctx, run.Now().Add(t.deadline.Sub(run.Now())/3), answers)
+	return err == nil && answer.transportErr == nil
 }
 
 // isTimeoutWithoutQuorum reports whether a node has waited in vain for enough owners, and has applied nothing.
