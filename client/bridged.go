@@ -7,13 +7,14 @@ import (
 )
 
 func init() {
-	bridge.IsClientOfLastWriterWins = func(store any) bool {
+	bridge.ClientSettings = func(store any) (writeLevel uint8, isLastWriterWins bool) {
 		c, ok := store.(*Client)
 		if !ok {
-			return false
+			return 0, false
 		}
 		// A node that keeps siblings never allows bundles.
 		routes := c.members.table.Load().routes
-		return len(routes) > 0 && !slices.ContainsFunc(routes, func(r *route) bool { return !r.Bundles })
+		isLastWriterWins = len(routes) > 0 && !slices.ContainsFunc(routes, func(r *route) bool { return !r.Bundles })
+		return uint8(c.opts.Write), isLastWriterWins
 	}
 }

@@ -42,6 +42,18 @@ func TestPreconditionsKeepTheLevel(t *testing.T) {
 	})
 }
 
+func TestPreconditionsKeepTheDefaultLevelOfAClient(t *testing.T) {
+	o := &kvtest.Options{Distance: func(from, to int) time.Duration { return time.Duration(max(from, to)/2) * 40 * time.Millisecond }}
+	kvtest.Run(t, 1, o, func(cl *kvtest.Cluster) {
+		cl.Settle()
+		near := caller{cl.T, Handler(cl.Client(&client.Options{SeedsOnly: true, Write: kvstore.All}, 0), nil)}
+		distant := caller{cl.T, Handler(cl.Node(2).DB(), nil)}
+		near.want(204, "PUT /kv/k", "v")
+		near.want(204, "DELETE /kv/k", "", "If-Match: *")
+		distant.want(404, "GET /kv/k?level=one", "")
+	})
+}
+
 func TestConcurrentPreconditionsAtAllDoNotConflict(t *testing.T) {
 	kvtest.Run(t, 1, nil, func(cl *kvtest.Cluster) {
 		cl.Settle()

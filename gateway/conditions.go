@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
 	"slices"
@@ -189,11 +190,12 @@ func (c *call) putOrDeleteIf(condition kvstore.WriteOption, value []byte) (kvsto
 	return c.handler.kv.Put(c.ctx, c.key, value, append(putOrDeleteOptions[kvstore.PutOption](&c.params), condition)...)
 }
 
-// levelOfConditionalWrite returns the request's level or else the node's default. It returns Strong if a majority
+// levelOfConditionalWrite returns the request's level or else the store's default. It returns Strong if a majority
 // satisfies that level, and All if the level counts all owners.
 func (c *call) levelOfConditionalWrite() kvstore.Consistency {
-	level := c.level
 	store := bridge.Observed(c.handler.kv)
+	clientLevel, _ := bridge.ClientSettings(store)
+	level := cmp.Or(c.level, kvstore.Consistency(clientLevel))
 	if db, embedded := store.(*kvstore.DB); embedded && level == kvstore.Default {
 		level = db.Settings().Write
 	}
@@ -223,7 +225,8 @@ func (c *call) isUpdateAtomicAt(level kvstore.Consistency) bool {
 	if db, embedded := store.(*kvstore.DB); embedded {
 		return !db.KeepsSiblings()
 	}
-	return bridge.IsClientOfLastWriterWins(store)
+	_, isLastWriterWins := bridge.ClientSettings(store)
+	return isLastWriterWins
 }
 
 // maxConditionalWrites limits how often one request loses the race for its key before it reports the conflict.

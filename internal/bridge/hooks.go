@@ -30,6 +30,6 @@ var (
 	StatesOnlyOption any
 )
 
-// IsClientOfLastWriterWins reports whether store is a *client.Client whose nodes are known to keep no siblings. Package
-// client replaces it in its init function.
-var IsClientOfLastWriterWins = func(store any) bool { return false }
+// ClientSettings returns the default write level of a *client.Client, and whether its nodes are known to keep no
+// siblings. For any other store it returns zero values. Package client replaces it in its init function.
+var ClientSettings = func(store any) (writeLevel uint8, isLastWriterWins bool) { return 0, false }
