@@ -73,6 +73,8 @@ type runCursor struct {
 	background bool
 	// lazy makes Next pause before a large block. Only a merger can resume such a cursor.
 	lazy bool
+	// scannedBytes is the ScannedBytes of the previous table's iterator.
+	scannedBytes uint64
 }
 
 func (c *runCursor) Next() bool {
@@ -91,6 +93,7 @@ func (c *runCursor) Next() bool {
 				return false
 			}
 			c.files = c.files[1:]
+			c.scannedBytes = c.it.ScannedBytes
 			c.it = nil
 			c.err = c.in.release()
 			if c.err != nil {
@@ -115,6 +118,7 @@ func (c *runCursor) Next() bool {
 		c.it = c.in.Iter(lo, c.hi)
 		c.it.PauseAtLargeBlocks = c.lazy
 		c.it.AnnounceReads = !c.background && !c.files[0].Cold
+		c.it.ScannedBytes = c.scannedBytes
 	}
 }
 

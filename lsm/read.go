@@ -470,7 +470,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	cursors = t.appendTableCursors(cursors, v, lo, hi, skip)
 	var m cursor
 	if len(cursors) == 1 {
-		m = cursors[0]
+		m = cursors[0] // This is the active memtable's cursor, which never pauses.
 	} else {
 		m = t.newMerger(cursors)
 	}

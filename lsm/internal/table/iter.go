@@ -10,7 +10,6 @@ import (
 const (
 	firstReadBytes   = 16 << 10  // size of an iterator's first read
 	largestReadBytes = 256 << 10 // The read size doubles up to this limit.
-	shortScanBytes   = 1 << 20   // A scan that reads more of a table gains from the kernel's read-ahead.
 )
 
 // scratchPool recycles the buffers of closed iterators. For a short range, allocating would cost more than reading.
@@ -42,7 +41,8 @@ type Iter struct {
 
 	// AnnounceReads keeps a short scan from starting the kernel's read-ahead. See announceWindow.
 	AnnounceReads bool
-	scanStart     uint64 // file offset at which the scan began, or 0 before the first announceWindow
+	// ScannedBytes is how much the scan has read, including its earlier pages. A scan passes it on to its next table.
+	ScannedBytes uint64
 
 	// PauseAtLargeBlocks makes Next return false once before it reads a large block. See Paused.
 	PauseAtLargeBlocks bool
@@ -151,6 +151,7 @@ func (it *Iter) loadPage() {
 func (it *Iter) loadNextBlock() {
 	x := it.x
 	if it.next >= it.windowEnd {
+		isFirstWindow := it.window == nil
 		it.from = x.offset[it.next]
 		it.windowEnd = it.next + 1
 		for it.windowEnd < it.end && x.offset[it.windowEnd+1]-it.from <= uint64(it.readSize) {
@@ -161,7 +162,7 @@ func (it *Iter) loadNextBlock() {
 		it.scratch.stored = resize(it.scratch.stored, int(x.offset[it.windowEnd]-it.from))
 		it.window = it.scratch.stored
 		if it.AnnounceReads {
-			it.announceWindow()
+			it.announceWindow(isFirstWindow)
 		}
 		if it.readWindow != nil {
 			it.err = it.readWindow(it.window, int64(it.from))
@@ -187,26 +188,6 @@ func (it *Iter) loadNextBlock() {
 		if it.at, _, ok = it.block.search(it.lo, nil); !ok {
 			it.err = it.r.malformedBlockError(it.x, it.next-1)
 		}
-	}
-}
-
-// announceWindow requests the window explicitly while the scan is short. Linux would otherwise read ahead and mark a
-// page. Whoever reads that page later starts the next read-ahead, and so on to the end of the table.
-func (it *Iter) announceWindow() {
-	last := &it.r.lastScan
-	if it.scanStart == 0 {
-		if it.windowEnd == it.end && it.next > 0 {
-			return // A single read inside a file starts no read-ahead.
-		}
-		it.scanStart = it.from
-		if end := last.end.Load(); it.from <= end && end <= it.from+largestReadBytes {
-			it.scanStart = min(last.start.Load(), it.from) // This is the next page of the last scan.
-		}
-	}
-	last.start.Store(it.scanStart)
-	last.end.Store(it.from + uint64(len(it.window)))
-	if it.from-it.scanStart < shortScanBytes {
-		it.r.f.ReadAhead(int64(it.from), int64(len(it.window)))
 	}
 }
 

@@ -22,8 +22,7 @@ type TopIndex struct {
 	shared         *SharedReadState                // may be nil
 	readAround     *readAroundTracker              // preloads the file around each block read; nil if disabled
 	lastLargeBlock atomic.Pointer[cachedLastToken] // most recent large block that an iterator read
-	// lastScan is the part of the file that the most recent scan has read. It is only a hint, so scans may race for it.
-	lastScan struct{ start, end atomic.Uint64 }
+	lastScan       scanPosition
 }
 
 // SharedReadState holds the settings and counters that all tables of a tree share.
