@@ -99,7 +99,7 @@ func (t *Tree) noteFreeSpace(v *version, free, forFlush, forCompaction int64) {
 	needed := max(pace.SpaceNeeded(hotBytes, t.o.MemoryBytes), hotBytes+forFlush+forCompaction)
 	// Flushes and a compaction's output take more space before settling frees any.
 	growth := 2*t.o.MemtableBytes + min(forCompaction, chunkBytes)
-	filling := pace.IsFillingUp(needed+growth, hotBytes+free)
+	filling := mustFreeSpace(needed, growth, hotBytes+free)
 	if was := t.space.filling.Swap(filling); filling && !was {
 		t.wakeCompactorIfIdle()
 	}
@@ -109,4 +109,9 @@ func (t *Tree) wakeCompactorIfIdle() {
 	if t.activity.idle.Load() {
 		wake(t.compactSignal)
 	}
+}
+
+// mustFreeSpace reports whether a warning about the volume could not end now, or would begin after the given growth.
+func mustFreeSpace(needed, growth, capacity int64) bool {
+	return pace.IsFillingUp(needed, capacity) || pace.IsNearLimit(needed+growth, capacity)
 }

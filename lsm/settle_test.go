@@ -180,6 +180,20 @@ func TestSmallTreeStaysSmallUnderLightWrites(t *testing.T) {
 	})
 }
 
+func TestMustFreeSpaceThresholds(t *testing.T) {
+	for _, c := range []struct {
+		needed, growth int64
+		want           bool
+	}{
+		{799, 10, false},
+		{801, 10, true},
+		{700, 149, false},
+		{700, 151, true},
+	} {
+		require.Equal(t, c.want, mustFreeSpace(c.needed, c.growth, 1000), "%+v", c)
+	}
+}
+
 func TestStopDetectorThresholds(t *testing.T) {
 	var d stopDetector
 	for treeBytes, enough := range map[uint64]uint64{0: 16 << 10, 4 << 20: 64 << 10, 1 << 30: 256 << 10} {
