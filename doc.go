@@ -8,6 +8,10 @@
 //	item, err := db.Get(ctx, "user/42")
 //	err = db.Delete(ctx, "user/42")
 //
+// To form a cluster, give each node its own [Options.Listen] address, and all of them the same [Options.Seeds],
+// [Options.Expect] and [Options.ClusterKey]. Then wait for [DB.Ready]. A node with Seeds alone only joins an
+// existing cluster.
+//
 // With the default options, a write returns once a majority of its key's replicas have it on disk. Every later read
 // sees the write, and a deleted key stays deleted. There are no multi-key transactions and no range queries. In the
 // repository, docs/guarantees.md lists the exact guarantees and the options that weaken them, and docs/README.md is
