@@ -61,7 +61,8 @@ type Options struct {
 	Advertise string
 	// Seeds lists the nodes through which to join, as "host:port", "dns://name:port" or "srv://name". It may
 	// include this node's address. Seeds are retried indefinitely. A node may join at any time, and then receives
-	// its share of the data. If the seeds belong to different clusters, the node joins none of them.
+	// its share of the data. If the seeds belong to different clusters, the node joins none of them. To form a
+	// new cluster, also set Expect.
 	//
 	// A node that has already run alone remains a separate cluster, and still passes Ready and Health. To join
 	// another cluster, it needs an empty directory.
@@ -306,7 +307,9 @@ type Options struct {
 	Transport transport.Transport
 	// Clock returns the wall time for timestamps and expiry. The default is the system clock.
 	Clock func() time.Time
-	// Seed makes the node's random choices repeatable. If it is 0, a random seed is used.
+	// Seed makes the node's random choices repeatable. If it is 0, a random seed is used. Leave it unset in
+	// production: it also turns off the warnings for memory and file descriptors, the CPU figure that autoscaling
+	// uses, and the use of idle cores for background work.
 	Seed uint64
 
 	// maxClusterFormat caps the supported cluster format, so that tests can imitate an older release.
