@@ -143,6 +143,9 @@ func (u *updateTask) reportCallbackErrorToNode(r *route, reason error, sentValue
 	q := wire.Request{Op: wire.Stop, Number: u.firstRequest.Number}
 	// Ask the node to verify that the Update function saw the current value.
 	q.IfUnchanged = r.supportsVerifiedAbort()
+	if errs.IsTimeoutOfUser(reason) {
+		q.Value = []byte(wire.FunctionTimedOut)
+	}
 	err := u.sendAndReceive(r, &q, p)
 	switch last, isAbort := err.(coord.UpdateFuncError); {
 	case isAbort && !isTransient(last.Err):

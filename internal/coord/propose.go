@@ -84,6 +84,8 @@ type strongCall struct {
 	overrunTime time.Duration
 	// functionWrites is set if the latest run of the user's Update function asked for a change to the key.
 	functionWrites bool
+	// functionTimedOut is set if that run returned a timeout of its own.
+	functionTimedOut bool
 	// closed is set if the node was closed while the user's Update function ran. Closing does not wait for that
 	// function.
 	closed bool

@@ -106,9 +106,9 @@ func (c *strongCall) joinQueueLocked() error {
 	}
 	if c.overrunTime > 0 {
 		q.runTime.observe(c.overrunTime, c.functionWrites)
-		q.runTime.earnOverlaps()
+		q.runTime.earnOverlaps(c.functionTimedOut, false)
 		q.hasRejoined = true
-		if q.endTurnEarly != nil {
+		if q.endTurnEarly != nil && !c.functionTimedOut {
 			q.endTurnEarly()
 		}
 	}
@@ -274,7 +274,7 @@ func (c *strongCall) runUserFunction(function func() (writes bool)) {
 		if stopped {
 			q.runTime.observe(took, c.functionWrites)
 			if hasTimeLeft(c.ctx, c.deadline) {
-				q.runTime.earnOverlaps()
+				q.runTime.earnOverlaps(c.functionTimedOut, true)
 			}
 		} else {
 			<-left

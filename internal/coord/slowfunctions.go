@@ -38,6 +38,8 @@ type updateFuncTimeEstimate struct {
 	idleRunsLeft atomic.Int32
 	// overlapsLeft is how many more functions may overlap before another one must return.
 	overlapsLeft atomic.Int32
+	// timeoutsInTurn counts the functions in a row that timed out while they blocked the queue.
+	timeoutsInTurn atomic.Int32
 	// roundTripNanos is the round-trip time to the key's furthest owner, which estimates the cost of a second ballot.
 	roundTripNanos atomic.Int64
 }
@@ -58,8 +60,18 @@ func (r *updateFuncTimeEstimate) observe(took time.Duration, writes bool) {
 
 // earnOverlaps must follow observe if the function has returned before its call's deadline. The nth slow function in
 // a row that writes nothing earns n overlaps, so a single failure adds little load.
-func (r *updateFuncTimeEstimate) earnOverlaps() {
-	if idleRuns := -r.idleRunsLeft.Load(); idleRuns > 0 {
+//
+// Overlapping may have caused a function's own timeout, so that earns nothing. But if two functions in a row time out
+// while they block the queue, the second has run alone, and overlapping is not the cause.
+func (r *updateFuncTimeEstimate) earnOverlaps(timedOut, blockedQueue bool) {
+	if timedOut && blockedQueue {
+		if r.timeoutsInTurn.Add(1) >= 2 {
+			r.overlapsLeft.Store(maxOverlaps)
+		}
+		return
+	}
+	r.timeoutsInTurn.Store(0)
+	if idleRuns := -r.idleRunsLeft.Load(); idleRuns > 0 && !timedOut {
 		r.overlapsLeft.Store(min(r.overlapsLeft.Load()+idleRuns, maxOverlaps))
 	}
 }

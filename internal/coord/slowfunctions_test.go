@@ -14,12 +14,14 @@ import (
 func TestThresholdsOfSlowFunctions(t *testing.T) {
 	const ms = time.Millisecond
 	type functionRun struct {
-		took           time.Duration
-		writes, isLate bool
+		took                                   time.Duration
+		writes, isLate, timedOut, blockedQueue bool
 	}
 	type runs = []functionRun
 	write := functionRun{took: time.Second, writes: true}
 	failure := functionRun{took: time.Second}
+	timeout := functionRun{took: time.Second, timedOut: true}
+	timeoutInTurn := functionRun{took: time.Second, timedOut: true, blockedQueue: true}
 	for name, test := range map[string]struct {
 		runs      runs
 		roundTrip time.Duration
@@ -41,6 +43,10 @@ func TestThresholdsOfSlowFunctions(t *testing.T) {
 		"a second ballot is too far": {runs{failure}, 901 * ms, 0, 2000 * ms},
 		"five failures":              {slices.Repeat(runs{failure}, 5), 0, 15, 2000 * ms},
 		"six failures":               {slices.Repeat(runs{failure}, 6), 0, 16, 2000 * ms},
+		"overlapping timeouts":       {slices.Repeat(runs{timeout}, 6), 0, 0, 2000 * ms},
+		"one timeout in turn":        {runs{timeout, timeoutInTurn}, 0, 0, 2000 * ms},
+		"two timeouts in turn":       {runs{timeoutInTurn, timeoutInTurn}, 0, 16, 2000 * ms},
+		"a timeout between them":     {runs{timeoutInTurn, timeout, timeoutInTurn}, 0, 0, 2000 * ms},
 		"a write after a failure":    {runs{failure, write}, 0, 0, 2000 * ms},
 		"a write and two failures":   {runs{write, failure, failure}, 0, 0, 2000 * ms},
 		"a write and three failures": {runs{write, failure, failure, failure}, 0, 16, 2000 * ms},
@@ -51,7 +57,7 @@ func TestThresholdsOfSlowFunctions(t *testing.T) {
 		for _, r := range test.runs {
 			estimate.observe(r.took, r.writes)
 			if !r.isLate {
-				estimate.earnOverlaps()
+				estimate.earnOverlaps(r.timedOut, r.blockedQueue)
 			}
 		}
 		for range test.overlaps {

@@ -240,6 +240,7 @@ func (u *strongUpdate) runUpdateFunc(held vclock.Set, now time.Time) {
 	own := cloneValues(held) // The function may modify the values.
 	u.runUserFunction(func() (writes bool) {
 		u.write, u.abort = u.change(own, now)
+		u.functionTimedOut = errs.IsTimeoutOfUser(u.abort)
 		deletesNothing := u.write.Op == OpDelete && len(u.shown) == 0
 		return u.abort == nil && !deletesNothing
 	})

@@ -102,6 +102,13 @@ func (t *multiStepCall) end(finalReply wire.Reply) {
 	}
 }
 
+// A stoppedByTimeoutError is errStopped for a client whose Update function has timed out.
+type stoppedByTimeoutError struct{}
+
+func (stoppedByTimeoutError) Error() string { return errStopped.Error() }
+func (stoppedByTimeoutError) Unwrap() error { return errStopped }
+func (stoppedByTimeoutError) Timeout() bool { return true }
+
 // replyAndAwaitNextRequest sends p as an intermediate reply and waits for the client's next request.
 func (t *multiStepCall) replyAndAwaitNextRequest(ctx context.Context, p wire.Reply) (err error) {
 	if t.unanswered == nil {
@@ -125,6 +132,9 @@ func (t *multiStepCall) replyAndAwaitNextRequest(ctx context.Context, p wire.Rep
 		}
 	}
 	if err == nil && t.unanswered.q.Op == wire.Stop {
+		if string(t.unanswered.q.Value) == wire.FunctionTimedOut {
+			return stoppedByTimeoutError{}
+		}
 		return errStopped
 	}
 	if err == nil {

@@ -131,6 +131,10 @@ func (op Op) IsRead() bool { return operations[op].traits&traitReads != 0 }
 // IsWrite reports whether op starts a write. Such requests carry a Deadline.
 func (op Op) IsWrite() bool { return operations[op].traits&traitWrites != 0 }
 
+// FunctionTimedOut is the value of a Stop if the client's Update function has returned a timeout. Nodes up to version
+// 0.8.0 ignore it.
+const FunctionTimedOut = "timeout"
+
 // IsMultiStep reports whether op starts a multi-step call, which Next continues and Stop ends.
 func (op Op) IsMultiStep() bool { return operations[op].traits&traitMultiStep != 0 }
 

@@ -206,10 +206,15 @@ func TestSimFailedFillStartsNoStampede(t *testing.T) {
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for way, callers := range [][]kvstore.KV{{db(c, 0)}, {db(c, 0), db(c, 1), db(c, 2)}, {c.Client(nil)}} {
 			for _, test := range []struct {
-				outage    time.Duration
-				minServed int64
-			}{{0, calls * 3 / 4}, {2 * time.Second, calls / 3}} {
-				key := fmt.Sprint(way, " ", test.outage)
+				outage, queryTimeout time.Duration
+				minServed            int64
+			}{
+				{0, time.Hour, calls * 3 / 4},
+				{0, time.Second, calls * 3 / 4},
+				{2 * time.Second, time.Hour, calls / 3},
+				{2 * time.Second, time.Second, calls / 3},
+			} {
+				key := fmt.Sprint(way, " ", test.outage, " ", test.queryTimeout)
 				origin := sharedOrigin{downUntil: time.Now().Add(test.outage)}
 				var served atomic.Int64
 				together(calls, func(i int) {
@@ -220,6 +225,8 @@ func TestSimFailedFillStartsNoStampede(t *testing.T) {
 						if it.Found() {
 							return nil, errDeclined
 						}
+						ctx, cancel := context.WithTimeout(ctx, test.queryTimeout)
+						defer cancel()
 						return []byte("page"), origin.query(ctx)
 					})
 					if err == nil || errors.Is(err, errDeclined) {
@@ -246,5 +253,24 @@ func TestSimBusyKeyReportsAnOriginThatStaysDown(t *testing.T) {
 			})
 			assert.ErrorIs(t, err, errDeclined)
 		})
+	})
+}
+
+// Functions that time out must keep overlapping if they also do so alone. One at a time, these would fall behind.
+func TestSimFunctionsOverlapIfTheirOriginHangs(t *testing.T) {
+	errHung := fmt.Errorf("the origin: %w", context.DeadlineExceeded)
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		for _, kv := range []kvstore.KV{db(c, 0), c.Client(nil)} {
+			together(120, func(i int) {
+				time.Sleep(time.Duration(i/4) * time.Second / 2)
+				ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+				defer cancel()
+				_, err := kv.Update(ctx, "k", func(kvstore.Item) ([]byte, error) {
+					time.Sleep(500 * time.Millisecond)
+					return nil, errHung
+				})
+				assert.ErrorIs(t, err, errHung)
+			})
+		}
 	})
 }
