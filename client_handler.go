@@ -323,6 +323,7 @@ func (s clientHandler) Layout(v *cluster.View) wire.ClusterLayout {
 		Cluster: db.opts.Cluster, Node: db.store.Self.ID, DataCenter: db.opts.DataCenter, MaxRequest: db.life.MaxRequest,
 	}
 	l.Bundles = db.opts.Read == Quorum && db.opts.Write == Quorum && !db.KeepsSiblings() && !db.opts.SloppyQuorum
+	l.LastWriterWins = !db.KeepsSiblings()
 	if v != nil {
 		l.ClusterID = hex.EncodeToString(v.Cluster[:])
 		l.Epoch = v.Number

@@ -12,9 +12,9 @@ func init() {
 		if !ok {
 			return 0, false
 		}
-		// A node that keeps siblings never allows bundles.
 		routes := c.members.table.Load().routes
-		isLastWriterWins = len(routes) > 0 && !slices.ContainsFunc(routes, func(r *route) bool { return !r.Bundles })
+		mayKeepSiblings := func(r *route) bool { return !r.LastWriterWins && !r.Bundles }
+		isLastWriterWins = len(routes) > 0 && !slices.ContainsFunc(routes, mayKeepSiblings)
 		return uint8(c.opts.Write), isLastWriterWins
 	}
 }

@@ -100,6 +100,7 @@ func TestBusyKeyKeepsUpAndWaitsForTheLevel(t *testing.T) {
 	effort.SkipUnlessSystemRun(t)
 	const distance = 40 * time.Millisecond
 	o := &kvtest.Options{Distance: func(from, to int) time.Duration { return time.Duration(max(from, to)/2) * distance }}
+	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One } // The defaults must not matter.
 	kvtest.Run(t, 1, o, func(cl *kvtest.Cluster) {
 		cl.Settle()
 		for _, kv := range []kvstore.KV{cl.Node(0).DB(), cl.Client(&client.Options{SeedsOnly: true}, 0)} {

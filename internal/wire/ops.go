@@ -162,6 +162,8 @@ type ClusterLayout struct {
 	//   - Conflicts are resolved by last-write-wins.
 	//   - The client may access all keys.
 	Bundles bool
+	// LastWriterWins is true if the node keeps no siblings. Nodes up to version 0.8.0 imply that only with Bundles.
+	LastWriterWins bool
 	// ShortReads is the node's limit on concurrent short reads per connection. A short read is a multi-key read
 	// whose result is expected to be small. Nodes up to version 0.6.0 do not report the limit.
 	ShortReads int32
