@@ -31,11 +31,14 @@ import (
 //     version, and the fill is dropped if the key was written or invalidated since. The same holds for
 //     cacheNearbyRecords and cacheFlushedRecords.
 //
-// Expiry is evaluated on read, also for cached records. Absence is never cached.
+// Expiry is evaluated on read, also for cached records. Absence is never cached. For large causal records, see stub.go.
 
 // writeThroughCache updates the cache with a record that is already visible in its memtable. It must be called
 // before the memtable can be flushed.
 func (t *Tree) writeThroughCache(r *Record) {
+	if needsStub(t, r) {
+		r = newStub(r)
+	}
 	if defences.WriteThrough {
 		t.cache.Update(r)
 	}
@@ -137,8 +140,9 @@ func (t *Tree) editAndInvalidateCache(s cacheInvalidationSet, edit func() error)
 func (t *Tree) takeCacheFillTicket(token uint64) cache.FillTicket { return t.cache.BeginRead(token) }
 
 // searchCache merges the key's cache entry into the result and reports whether there was one. After a hit, no table
-// needs to be read.
+// needs to be read. A stub is a hit only if the memtables hold its whole record.
 func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool {
+	l.stub = nil
 	below, ok := v.maxDot(t.sliceIndex(token))
 	if !ok || l.supersedesWritesUpTo(below) {
 		// Skip the cache. It only saves table reads, and no table can change this result.
@@ -152,6 +156,10 @@ func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool
 		// The cache has copied the value into a buffer. Keep that buffer for the next lookup.
 		l.copied = r.Value
 	}
+	if isStub(&r) {
+		l.stub = r.Value
+		return l.matchesStub()
+	}
 	l.mergeRecord(t, key, &r, false)
 	return true
 }
@@ -164,6 +172,9 @@ func (l *lookup) fillCache(t *Tree, ticket cache.FillTicket, token uint64, key [
 	r := l.r
 	r.Token = token
 	r.Key = key
+	if needsStub(t, &r) {
+		r = *newStub(&r)
+	}
 	if !defences.FillGeneration {
 		ticket = t.cache.BeginRead(token)
 	}

@@ -27,6 +27,7 @@ import (
 type twins struct {
 	r       *rand.Rand
 	from    *writer
+	disk    [2]*vfs.Mem
 	options [2]*Options
 	tree    [2]*Tree // with and without a cache
 	now     atomic.Int64
@@ -41,6 +42,7 @@ func newTwins(seed uint64) (*twins, error) {
 	policy := []SyncPolicy{SyncAlways, SyncNever}[w.r.IntN(2)]
 	for i := range w.tree {
 		disk := vfs.NewMem(seed)
+		w.disk[i] = disk
 		o := small(disk)
 		o.CacheBytes = [2]int64{1 << 20, -1}[i]
 		o.Sync = policy

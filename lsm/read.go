@@ -23,6 +23,7 @@ type lookup struct {
 	slot         int
 	scratch      [2]table.Scratch
 	copied       []byte // buffer for a value copied from the record cache
+	stub         []byte // value of the stub that the record cache holds for the key, or nil
 	freeScratch  int    // index of the scratch buffer that r does not alias
 	r            Record
 	found        bool
@@ -130,6 +131,9 @@ func (l *lookup) searchTables(t *Tree, v *version, token uint64, key []byte) err
 			return err
 		}
 		in = grace.enter(l.slot)
+		if l.matchesStub() {
+			break
+		}
 	}
 	leaveRCU(in)
 	return v.checkForLostRecords(token, l)

@@ -96,6 +96,9 @@ func (c *Cache) CanHold(records, bytes uint64) bool {
 	return int64(need+need/4) < c.Capacity()
 }
 
+// IsTooLarge reports whether r exceeds the size of the largest record that the cache holds.
+func (c *Cache) IsTooLarge(r *base.Record) bool { return c != nil && recordBytes(r) > c.segmentBytes }
+
 // Close frees the cache's memory. No other call may run during or after it.
 func (c *Cache) Close() { c.SetCapacity(0) }
 
@@ -158,7 +161,7 @@ func (c *Cache) BeginRead(token uint64) FillTicket {
 // Fill caches a copy of r, the result of a read, unless it may have become stale since the ticket was issued. See
 // the package comment.
 func (c *Cache) Fill(t FillTicket, r *base.Record) {
-	if c == nil || recordBytes(r) > c.segmentBytes {
+	if c == nil || c.IsTooLarge(r) {
 		return
 	}
 	hash := base.MixToken(r.Token)
