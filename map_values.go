@@ -19,7 +19,7 @@ import (
 // Get returns ErrNotFound if the field or the key is absent. It can also return ErrOverflow, like [Counter.Value], and
 // the errors of [Map.State].
 func (m Map) Get(ctx context.Context, name string, opts ...GetOption) ([]byte, error) {
-	hash, err := m.readHash(ctx, opts)
+	hash, err := m.hashFromItem(m.at.withField(name, crdt.ScalarKind).getItem(ctx, opts))
 	if err != nil {
 		return nil, err
 	}
@@ -28,7 +28,7 @@ func (m Map) Get(ctx context.Context, name string, opts ...GetOption) ([]byte, e
 
 // All returns the value of every field that [Map.Get] finds, like Redis's HGETALL. An absent key is an empty map.
 func (m Map) All(ctx context.Context, opts ...GetOption) (map[string][]byte, error) {
-	hash, err := m.readHash(ctx, opts)
+	hash, err := m.hashFromItem(m.at.getItem(ctx, opts))
 	if err != nil {
 		return nil, err
 	}
@@ -59,9 +59,8 @@ func (m Map) Delete(ctx context.Context, name string, opts ...ChangeOption) erro
 	return m.Remove(ctx, crdt.Field{Name: name, Kind: crdt.ScalarKind}, opts...)
 }
 
-// readHash is like State, but treats an empty string as another type, as Redis does.
-func (m Map) readHash(ctx context.Context, opts []GetOption) (crdt.State, error) {
-	it, err := m.at.getItem(ctx, opts)
+// hashFromItem decodes the result of getItem. Unlike State, it treats an empty string as another type, as Redis does.
+func (m Map) hashFromItem(it Item, err error) (crdt.State, error) {
 	switch {
 	case err != nil:
 		return crdt.State{}, err

@@ -203,7 +203,12 @@ func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOpti
 	if err != nil {
 		return 0, err
 	}
-	it, err := by.MutateAndGet(ctx, c.at.key, m, level)
+	var it Item
+	if remote, ok := by.(remoteFieldReader); ok {
+		it, err = remote.MutateAndGetField(ctx, c.at.key, m, level)
+	} else {
+		it, err = by.MutateAndGet(ctx, c.at.key, m, level)
+	}
 	if err != nil {
 		return 0, err
 	}
@@ -322,7 +327,7 @@ func (s Set) askContainsOrFetchSet(ctx context.Context, element string, opts []G
 	if remote, ok := s.at.mutator.(remoteSetSearcher); ok && len(element) <= crdt.MaxNameBytes {
 		return remote.SearchSet(ctx, s.at.key, element, opts)
 	}
-	it, err := s.at.mutator.Get(ctx, s.at.key, opts...)
+	it, err := s.at.getItem(ctx, opts)
 	return it, wire.NotSearched, err
 }
 
@@ -335,7 +340,7 @@ func (s Set) askContainsOrFetchSet(ctx context.Context, element string, opts []G
 // instead give each name one value, as in a Redis hash. Use them for a map that Redis clients share.
 //
 // A Map is a cheap handle and caches no data. Each change to a field reads and rewrites the whole map; see
-// [Set.Update].
+// [Set.Update]. A remote client that reads one field normally receives only that field.
 type Map struct{ at crdtLocation }
 
 // Map returns the map at key.
@@ -466,9 +471,20 @@ func (p crdtLocation) readState(ctx context.Context, opts []GetOption) (crdt.Sta
 	return p.stateFromItem(it)
 }
 
-// getItem reads the key without treating a missing value as an error.
-func (p crdtLocation) getItem(ctx context.Context, opts []GetOption) (Item, error) {
-	it, err := p.mutator.Get(ctx, p.key, opts...)
+// A remoteFieldReader is a Mutator that can spare a remote node sending a whole map. In the items that it returns,
+// only the value of the one field is valid. Package client implements it.
+type remoteFieldReader interface {
+	GetField(ctx context.Context, key string, f crdt.Field, opts []GetOption) (Item, error)
+	MutateAndGetField(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error)
+}
+
+// getItem reads the key without treating a missing value as an error. If p is a field, the item may lack the others.
+func (p crdtLocation) getItem(ctx context.Context, opts []GetOption) (it Item, err error) {
+	if remote, ok := p.mutator.(remoteFieldReader); ok && p.field != (crdt.Field{}) {
+		it, err = remote.GetField(ctx, p.key, p.field, opts)
+	} else {
+		it, err = p.mutator.Get(ctx, p.key, opts...)
+	}
 	if errors.Is(err, ErrNotFound) {
 		return it, nil
 	}

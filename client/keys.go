@@ -88,7 +88,7 @@ func (c *Client) Mutate(ctx context.Context, key string, m crdt.Mutation, level 
 	if _, r := c.callRecordersForTests(ctx); r != nil {
 		return r.Mutate(ctx, key, m, level)
 	}
-	return c.mutate(ctx, key, "", &m, level, &wire.Reply{})
+	return c.mutate(ctx, key, &m, level, returnNothing, &wire.Reply{})
 }
 
 // MutateAndGet is like Mutate, but also returns the resulting value. See [kvstore.DB.MutateAndGet].
@@ -97,18 +97,30 @@ func (c *Client) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, 
 		return r.(kvstore.MutateGetter).MutateAndGet(ctx, key, m, level)
 	}
 	var p wire.Reply
-	err := c.mutate(ctx, key, wire.AndGet, &m, level, &p)
+	err := c.mutate(ctx, key, &m, level, returnValue, &p)
 	return itemFromWire(key, &p.Item), err
 }
 
+// A mutationResult selects what a node returns after it has changed a counter, set or map.
+type mutationResult int
+
+const (
+	returnNothing mutationResult = iota
+	returnValue
+	returnChangedField
+)
+
 // mutate sends a change to a counter, set or map. If a node is too old to decode the request, mutate tries another
 // node.
-//
-// The prefix is sent in front of the encoded change. Pass wire.AndGet to have the node return the resulting value,
-// and "" otherwise.
-func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutation, level kvstore.Consistency, p *wire.Reply) error {
+func (c *Client) mutate(
+	ctx context.Context, key string, m *crdt.Mutation, level kvstore.Consistency, result mutationResult, p *wire.Reply,
+) error {
 	if err := m.Check(); err != nil {
 		return errs.Invalidf("%v", err)
+	}
+	prefix := wire.AndGet
+	if result == returnNothing {
+		prefix = ""
 	}
 	e, err := newRequestEntry(key, m.Append([]byte(prefix)), &kvstore.Call{Level: level}, downgradeStrongToQuorum(c.opts.Write))
 	if err != nil {
@@ -119,6 +131,9 @@ func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutatio
 		return err
 	}
 	q := wire.Request{Op: wire.Mutate, RequestEntry: e}
+	if result == returnChangedField {
+		q.Number = wire.OnlyChangedField
+	}
 	t.addSession(&q)
 	return t.runBundledIfPossible(&q, func(r *route) error {
 		err := t.sendAndReceive(r, &q, p)
@@ -165,9 +180,6 @@ func (s remoteSetBackend) SearchSet(
 	}
 	return itemFromWire(key, &p.Item), wire.SetContainsResult(p.Number), err
 }
-
-// Map returns the map at key.
-func (c *Client) Map(key string) kvstore.Map { return kvstore.MergeableBy(c).Map(key) }
 
 // A callRecordingTransport is a Transport that intercepts the client's calls, as kvtest does to record histories.
 // Recorders returns the wrappers through which to make a call, or nil to make it directly.

@@ -99,6 +99,7 @@ func (c *clientCall) execute() wire.Reply {
 		c.conn.updateValueSizeEstimate(p.Item.Size())
 		maybeAnswerSetMembership(&c.q, &p)
 	}
+	maybeReduceToField(&c.q, &p)
 	c.redactConflictError(p.Err)
 	return p
 }

@@ -6,6 +6,7 @@
 //	running and answering a call       call.go
 //	refusing late writes               call.go
 //	limiting the memory of reads       read.go
+//	sending one field of a map         field.go
 //	Update and admin operations        conversation.go
 //	watches                            subscription.go
 //

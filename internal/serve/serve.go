@@ -157,6 +157,7 @@ func (s *Server) Handle(r *transport.Request) {
 			from.updateValueSizeEstimate(it.Size())
 			p := wire.Reply{Result: wire.Result{Item: it}}
 			maybeAnswerSetMembership(&q, &p)
+			maybeReduceToField(&q, &p)
 			if tryReply(r.Responder, &p) {
 				return
 			}

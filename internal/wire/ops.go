@@ -192,6 +192,14 @@ const AndGet = "\x00"
 // version 0.6.0 ignore the Value and return the item.
 const Contains = "?"
 
+// FieldOf is a prefix for the Value of a Get request. It is followed by the kind, in one byte, and the name of a
+// map's field. The node may then reply with any map in which that field reads the same, or with no item if the field is
+// absent. Nodes up to version 0.8.0 return the whole item.
+const FieldOf = "."
+
+// OnlyChangedField, as the Number of a Mutate request with AndGet, lets the node reply as to FieldOf.
+const OnlyChangedField = 1
+
 // A SetContainsResult tells whether a set contains the element that a Get request asked about. It is sent in Reply.Number.
 type SetContainsResult uint64
 

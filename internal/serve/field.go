@@ -1,0 +1,87 @@
+package serve
+
+import (
+	"bytes"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/vclock"
+)
+
+// minReducedMapBytes is the size from which a map is reduced to one field. Sending a smaller map costs less.
+const minReducedMapBytes = 512
+
+// maybeReduceToField replaces the map in the reply p with a map of one field, if q asks for only that field (see
+// wire.FieldOf). It leaves siblings and invalid values in the reply, for the client to merge or report.
+func maybeReduceToField(q *wire.Request, p *wire.Reply) {
+	if len(p.Item.Value) < minReducedMapBytes || p.Item.Siblings != nil || p.Err != nil {
+		return
+	}
+	f, asked := requestedField(q)
+	if !asked {
+		return
+	}
+	reduced, ok := reduceToField(p.Item.Value, f)
+	if !ok {
+		return
+	}
+	if q.Op == wire.Get {
+		// The buffer stays in the reply, so that freeReply recycles it.
+		reduced = append(p.Item.Value[:0], reduced...)
+	}
+	p.Item = wire.Item{Value: reduced, Found: len(reduced) > 0}
+}
+
+// requestedField returns the field that q asks for, or false if q asks for the whole value.
+func requestedField(q *wire.Request) (crdt.Field, bool) {
+	if q.Op == wire.Mutate && q.Number == wire.OnlyChangedField {
+		m, err := crdt.DecodeMutation(bytes.TrimPrefix(q.Value, []byte(wire.AndGet)))
+		return m.Field, err == nil
+	}
+	field, asked := bytes.CutPrefix(q.Value, []byte(wire.FieldOf))
+	if q.Op != wire.Get || !asked || len(field) == 0 {
+		return crdt.Field{}, false
+	}
+	return crdt.Field{Kind: crdt.Kind(field[0]), Name: string(field[1:])}, true
+}
+
+// reduceToField returns a new map in which f reads as it does in encodedMap, or nil if f is absent. The new map has a
+// history of its own and no request IDs, so it is good only for reading.
+func reduceToField(encodedMap []byte, f crdt.Field) (reduced []byte, ok bool) {
+	whole, err := crdt.DecodeNoCopy(encodedMap)
+	if err != nil || whole.Kind() != crdt.MapKind {
+		return nil, false
+	}
+	if f.Kind == crdt.ScalarKind {
+		// A register hides a counter of the same name.
+		f.Kind = crdt.RegisterKind
+		if !whole.HasField(f) {
+			f.Kind = crdt.CounterKind
+		}
+	}
+	field, found := whole.Field(f)
+	if !found {
+		return nil, true
+	}
+	m := crdt.Mutation{Kind: crdt.MapKind, Field: f}
+	switch f.Kind {
+	case crdt.CounterKind:
+		if m.Delta, err = field.Count(); err != nil {
+			return nil, false
+		}
+	case crdt.SetKind:
+		m.Add = field.Elements()
+	default:
+		values := field.Values()
+		if len(values) != 1 {
+			// One mutation cannot write concurrent values.
+			return nil, false
+		}
+		m.Value = values[0]
+	}
+	single, err := crdt.State{}.Apply(m, vclock.Dot{Stamp: 1})
+	if err != nil {
+		return nil, false
+	}
+	return single.Append(nil), true
+}
