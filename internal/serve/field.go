@@ -8,8 +8,15 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// minReducedMapBytes is the size from which a map is reduced to one field. Sending a smaller map costs less.
-const minReducedMapBytes = 512
+const (
+	// minReducedMapBytes is the size from which a map is reduced to one field. Sending a smaller map costs less.
+	minReducedMapBytes = 512
+	// Rebuilding one element of a set costs about as much as sending bytesPerRebuiltElement bytes.
+	bytesPerRebuiltElement = 256
+	// minFieldsToDecodeSet is the number of fields from which a set is decoded to learn its size. In a map of fewer
+	// fields, the average set is too large a part to be worth rebuilding.
+	minFieldsToDecodeSet = 16
+)
 
 // maybeReduceToField replaces the map in the reply p with a map of one field, if q asks for only that field (see
 // wire.FieldOf). It leaves siblings and invalid values in the reply, for the client to merge or report.
@@ -46,7 +53,7 @@ func requestedField(q *wire.Request) (crdt.Field, bool) {
 }
 
 // reduceToField returns a new map in which f reads as it does in encodedMap, or nil if f is absent. The new map has a
-// history of its own and no request IDs, so it is good only for reading.
+// history of its own and no request IDs, so it is good only for reading. If ok is false, encodedMap should be sent.
 func reduceToField(encodedMap []byte, f crdt.Field) (reduced []byte, ok bool) {
 	whole, err := crdt.DecodeNoCopy(encodedMap)
 	if err != nil || whole.Kind() != crdt.MapKind {
@@ -59,9 +66,15 @@ func reduceToField(encodedMap []byte, f crdt.Field) (reduced []byte, ok bool) {
 			f.Kind = crdt.CounterKind
 		}
 	}
-	field, found := whole.Field(f)
-	if !found {
+	if !whole.HasField(f) {
 		return nil, true
+	}
+	if f.Kind == crdt.SetKind && whole.Len() < minFieldsToDecodeSet {
+		return nil, false
+	}
+	field, _ := whole.Field(f)
+	if !isWorthRebuilding(field, len(encodedMap)) {
+		return nil, false
 	}
 	m := crdt.Mutation{Kind: crdt.MapKind, Field: f}
 	switch f.Kind {
@@ -84,4 +97,13 @@ func reduceToField(encodedMap []byte, f crdt.Field) (reduced []byte, ok bool) {
 		return nil, false
 	}
 	return single.Append(nil), true
+}
+
+// isWorthRebuilding reports whether building a map of only this field costs less than sending the whole map.
+func isWorthRebuilding(field crdt.State, mapBytes int) bool {
+	if field.Len() > mapBytes/bytesPerRebuiltElement {
+		return false
+	}
+	values := field.Values()
+	return len(values) == 0 || len(values[0]) <= mapBytes/2
 }
