@@ -105,9 +105,9 @@ func (t *Tree) awaitAsyncCommitGroup(linger *time.Timer) {
 	linger.Stop()
 }
 
-// commitAsync writes the next commit group to the WAL under an asynchronous sync policy. If disk space, descriptors
-// or memory run out, it waits and retries. Any other error makes the tree read-only, since the group contains
-// acknowledged writes.
+// commitAsync writes the next commit group to the WAL under an asynchronous sync policy. After a temporary error,
+// such as a lack of disk space, it waits and retries. Any other error makes the tree read-only, since the group
+// contains acknowledged writes.
 func (t *Tree) commitAsync() (committed bool) {
 	err := t.retryWhileDiskFull(&wal.CommitGroup{}, t.prepareAsyncCommit)
 	g := t.takeCommitGroup()

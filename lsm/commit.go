@@ -86,6 +86,7 @@ func (t *Tree) closeLog() {
 	if t.sync.timer != nil {
 		t.sync.timer.Stop()
 	}
+	t.commitRetry.Stop()
 	err := t.log.Close()
 	if err != nil && t.failure() == nil {
 		t.fail(err)
@@ -139,6 +140,7 @@ func (t *Tree) commitWithSync() (committed bool) {
 	default:
 		err = t.failCommitGroup(err, attempted)
 	}
+	pauseWritesOnDiskFault(t, err)
 	t.completeCommitGroup(g, err)
 	return len(g.Entries) > 0
 }
@@ -286,8 +288,9 @@ func (t *Tree) syncLog() error {
 	return nil
 }
 
-// isTemporaryShortage reports whether err is a lack of space, descriptors or memory that has left the WAL intact.
-func (t *Tree) isTemporaryShortage(err error) bool { return vfs.Lacking(err) && t.log.Err() == nil }
+// isTemporaryShortage reports whether err is a lack of space, descriptors or memory, or a temporary disk error, that
+// has left the WAL intact.
+func (t *Tree) isTemporaryShortage(err error) bool { return isTemporary(err) && t.log.Err() == nil }
 
 // failCommitGroup makes the tree read-only and returns the error for the commit group's writers. No write may
 // follow a failed sync, since the kernel may have dropped the dirty pages. If the write was attempted, the group

@@ -58,17 +58,13 @@ func (t *Tree) compactLoop() {
 		}
 		err = t.handleCompactionError(err)
 		switch {
-		case vfs.Lacking(err):
-			t.reportShortage("compaction", err)
-			// Sleep before retrying. Waiting on compactSignal would spin, because the failed attempt has itself
-			// signalled that channel.
-			t.sleepUnlessStopping(retryAfter)
-			continue
 		case errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone):
 			t.o.Logger.Debug("lsm: a compaction is deferred", "error", err)
 			retry.Reset(retryAfter)
-		case errors.Is(err, base.ErrUnreadable):
-			t.o.Logger.Debug("lsm: a compaction is deferred", "error", err)
+		case isTemporary(err):
+			t.reportShortage("compaction", err)
+			// Sleep before retrying. Waiting on compactSignal would spin, because the failed attempt has itself
+			// signalled that channel.
 			t.sleepUnlessStopping(retryAfter)
 			continue
 		case again:
@@ -98,9 +94,8 @@ func (t *Tree) handleCompactionError(err error, runs ...*run) error {
 	case err == nil, errors.Is(err, errInputsChanged), errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone),
 		errors.Is(err, ErrClosed), vfs.Lacking(err):
 		return err
-	case t.quarantineEnabled() && errors.Is(err, base.ErrUnreadable):
-		// An I/O error may be transient. The table will be reread later, and quarantined if it fails again.
-		return err
+	case isDiskFault(err):
+		return newDiskFaultError(err)
 	}
 	return t.fail(err)
 }
@@ -190,9 +185,8 @@ func (t *Tree) compactNext() (again bool, err error) {
 		do = t.trimTable
 	}
 	err = t.handleCompactionError(do(j), j.runs...)
-	if vfs.Lacking(err) && len(j.v.slices[j.slice]) >= maxRuns {
-		// Tell writers that this compaction ran out of space or descriptors, because flushes cannot continue until
-		// it succeeds.
+	if isTemporary(err) && len(j.v.slices[j.slice]) >= maxRuns {
+		// Tell writers that this compaction has failed, because flushes cannot continue until it succeeds.
 		t.reportFlushBlocked(err)
 		wake(t.flushSignal)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"syscall"
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/wal"
@@ -16,8 +17,11 @@ var (
 	ErrClosed = errors.New("lsm: the tree is closed")
 	// ErrLocked means that another process or Tree has the directory open.
 	ErrLocked = vfs.ErrLocked
-	// ErrReadOnly means that an earlier write, sync, flush or compaction failed. The error wraps the cause. Reads
-	// continue. To write again, fix the disk and reopen the tree.
+	// ErrReadOnly means that a disk error keeps the tree from writing. The error wraps the cause. Reads continue.
+	//
+	// If a table could not be read or written, or a file could not be created, writes resume once the disk works
+	// again. After any other failure, such as one of the write-ahead log or the manifest, fix the disk and reopen
+	// the tree. The message says which case applies.
 	ErrReadOnly = errors.New("lsm: no more writes after a failure; reopen the tree once the disk is well")
 	// ErrUncertain means that the write-ahead log failed during this write, so the next Open may or may not find
 	// it. The error then also matches ErrReadOnly.
@@ -52,36 +56,58 @@ type CorruptError = base.CorruptError
 // An operation that runs short of space, file descriptors or memory before it has
 // written anything is retried: see vfs.Lacking. Reads continue meanwhile, and writers
 // get the error once the memtables or the log are full. A failed sync is never retried,
-// even if it failed for lack of space.
+// even if it failed for lack of space. diskfault.go has the other errors that are retried.
 
-// reportShortage records and logs that op ran out of space, descriptors or memory and will be retried.
+// reportShortage records and logs that op has failed with a temporary error and will be retried.
 func (t *Tree) reportShortage(op string, err error) {
 	t.lastShortage.Store(&err)
+	if isDiskFault(err) {
+		t.faults.record(t.o.Logger, op, err)
+		return
+	}
 	t.o.Logger.Warn("lsm: a "+op+" ran out of resources and will be retried", "error", err)
 	notifyListener(t.o.Logger, t.o.Events.NoSpace, SpaceInfo{op, err})
 }
 
-// lastOutOfResourceError returns the error to report for the resource that ran out most recently: an ErrExhausted for
-// descriptors or memory, and otherwise ErrNoSpace.
+// lastOutOfResourceError returns the error to report for the most recent temporary error: an ErrReadOnly for a disk
+// error, an ErrExhausted for descriptors or memory, and otherwise an ErrNoSpace.
 func (t *Tree) lastOutOfResourceError() error {
-	if err := t.lastShortage.Load(); err != nil && errors.Is(*err, ErrExhausted) {
-		return *err
+	last := t.lastShortage.Load()
+	switch {
+	case last == nil:
+		return ErrNoSpace
+	case errors.Is(*last, ErrExhausted):
+		return *last
+	case isDiskFault(*last):
+		return newDiskFaultError(*last)
+	}
+	return noSpaceErrorFor(*last)
+}
+
+// noSpaceErrorFor returns ErrNoSpace. It adds the system's error if that is a quota or a limit on the size of files,
+// since the volume then shows free space.
+func noSpaceErrorFor(cause error) error {
+	if errno, ok := errors.AsType[syscall.Errno](cause); ok && errno != syscall.ENOSPC {
+		return fmt.Errorf("%w (%w)", ErrNoSpace, errno)
 	}
 	return ErrNoSpace
 }
 
-// flushBlockedError returns the error for callers that wait for a flush which has run out of space or descriptors.
+// flushBlockedError returns the error for callers that wait for a flush which has failed with a temporary error.
 func (t *Tree) flushBlockedError() error {
 	return fmt.Errorf("lsm: flushing a memtable: %w", t.lastOutOfResourceError())
 }
 
-// walFullError returns the error for new writes while earlier, acknowledged writes are still waiting for disk
-// space.
+// walFullError returns the error for new writes while the log waits for a temporary error to pass.
 func (t *Tree) walFullError() error {
-	return fmt.Errorf("lsm: the log has no space for what was accepted before: %w", t.lastOutOfResourceError())
+	err := t.lastOutOfResourceError()
+	if isDiskFault(err) {
+		return err
+	}
+	return fmt.Errorf("lsm: the log has no space for what was accepted before: %w", err)
 }
 
-// Refuses reports whether puts are currently refused, because the volume is full or the tree has failed.
+// Refuses reports whether puts are currently refused, because the volume is full or the disk has failed.
 func (t *Tree) Refuses() (refusingPuts bool) {
 	return t.space.refusingPuts.Load() || t.logBlocked.Load() || t.failure() != nil
 }

@@ -16,10 +16,10 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// retryAfter is the delay before a flush or compaction that ran out of space is retried.
+// retryAfter is the delay before a flush or compaction is retried after a temporary error.
 const retryAfter = time.Second
 
-// Flush writes all memtables to tables and waits until that is done. After ErrNoSpace, the data is still in memory
+// Flush writes all memtables to tables and waits until that is done. After an error, the data is still in memory
 // and in the write-ahead log.
 func (t *Tree) Flush() error { return t.flushAll(&rotationRequest{}) }
 
@@ -97,7 +97,7 @@ func (t *Tree) flushLoop() {
 			case <-t.flushSignal:
 			case <-t.stopping:
 			}
-		} else if err := t.flush(m, next); vfs.Lacking(err) && t.failure() == nil {
+		} else if err := t.flush(m, next); isTemporary(err) && t.failure() == nil {
 			if errors.Is(err, ErrNoSpace) && (t.releaseFlushReserve() || t.releasePartOfHeadroom() || t.releaseHeadroomForFlush(m)) {
 				continue
 			}
@@ -148,9 +148,9 @@ func (t *Tree) replenishFlushReserve(retry *time.Timer) {
 	}
 }
 
-// reportFlushBlocked tells writers and Flush callers that memtables cannot be flushed for lack of a resource, such
-// as disk space. err is the cause. flushLoop clears that state after a successful flush, or once nothing blocks
-// flushes.
+// reportFlushBlocked tells writers and Flush callers that memtables cannot be flushed because of a temporary
+// error, such as a lack of disk space. err is the cause. flushLoop clears that state after a successful flush, or once
+// nothing blocks flushes.
 func (t *Tree) reportFlushBlocked(err error) {
 	t.lastShortage.Store(&err)
 	t.flushBlocked.Store(true)
@@ -444,7 +444,7 @@ func (o *runWriter) beginTable(s int) error {
 	}
 	f, err := o.t.o.FS.Create(o.name(id))
 	if err != nil {
-		return fmt.Errorf("lsm: creating a table: %w", err)
+		return fmt.Errorf("lsm: creating a table: %w", base.Unwritable(err))
 	}
 	o.current = &pendingTable{
 		file: f, writer: table.NewWriter(f, id, o.tableOptions()),
@@ -614,7 +614,7 @@ func (o *runWriter) finish() ([]*tableFile, error) {
 	}
 	if len(o.tables) > 0 && defences.TableDirSync {
 		if err := o.t.o.FS.SyncDir(o.dir()); err != nil {
-			return nil, o.handleWriteError(fmt.Errorf("lsm: syncing the directory: %w", err))
+			return nil, o.handleWriteError(fmt.Errorf("%w: %w", errDirSync, err))
 		}
 	}
 	return o.tables, nil

@@ -3,6 +3,7 @@ package lsm
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"runtime"
 	"slices"
 	"sync"
@@ -10,6 +11,7 @@ import (
 
 	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/worst"
+	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/table"
 	"example.com/kvstore/lsm/vfs"
@@ -76,7 +78,7 @@ func (p *tableResource) release() error {
 			p.f.removeOrQuarantine()
 		}
 		if err != nil {
-			return fmt.Errorf("lsm: closing a table: %w", err)
+			return fmt.Errorf("lsm: closing a table: %w", base.Unwritable(err))
 		}
 	}
 	return nil
@@ -345,7 +347,7 @@ func (f *tableFile) openFile(slot int) (*tableResource, error) {
 	for {
 		file, err := f.t.o.FS.Open(f.name())
 		if err != nil {
-			return nil, fmt.Errorf("lsm: opening a table: %w", err)
+			return nil, tableOpenError(err)
 		}
 		if p := f.cacheOpenFile(file, 1); p != nil {
 			return p, nil
@@ -361,6 +363,14 @@ func (f *tableFile) openFile(slot int) (*tableResource, error) {
 			return p, nil
 		}
 	}
+}
+
+// tableOpenError describes a failure to open a table. Like a failed read, it says nothing about the table's data.
+func tableOpenError(err error) error {
+	if errors.Is(err, fs.ErrNotExist) || vfs.Lacking(err) {
+		return fmt.Errorf("lsm: opening a table: %w", err)
+	}
+	return fmt.Errorf("%w: opening a table: %w", base.ErrUnreadable, err)
 }
 
 // cacheOpenFile installs file as the table's descriptor, with the given number of pins. It returns nil if the table

@@ -96,6 +96,7 @@ func openInLockedDir(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	t.space.fileLock = make(chan struct{}, 1)
 	t.openedAt = systemNow()
 	t.waiters.New = newWaiter
+	t.commitRetry = stoppedTimer(t.queue.Signal)
 	t.activity.timer = stoppedTimer(t.becomeIdle)
 	t.writeStop.timer = stoppedTimer(t.wakeCompactorIfIdle)
 	var lookups atomic.Uint32

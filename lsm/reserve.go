@@ -115,7 +115,7 @@ func (t *Tree) extendFlushReserve(n, wanted int64) error {
 		}
 	}
 	if errors.Is(err, ErrNoSpace) {
-		return fmt.Errorf("lsm: reserving space to flush a memtable: %w", ErrNoSpace)
+		return fmt.Errorf("lsm: reserving space to flush a memtable: %w", noSpaceErrorFor(err))
 	}
 	t.o.Logger.Warn("lsm: the reserve for a full volume cannot grow; recreating it", "error", err)
 	t.deleteFlushReserveLocked()

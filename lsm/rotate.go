@@ -69,7 +69,7 @@ func (t *Tree) rotateIfDue() error {
 	}
 	// If the rotation failed, writes can continue in the current WAL segment, provided that the memtable still has
 	// room or the tree is closing.
-	closing := errors.Is(err, ErrClosed) || (vfs.Lacking(err) && t.closing.Load())
+	closing := errors.Is(err, ErrClosed) || (isTemporary(err) && t.closing.Load())
 	if !full || closing {
 		return nil
 	}
@@ -101,6 +101,10 @@ func (t *Tree) waitAndRotateMemtable(memtableFull bool) error {
 	err = t.rotate(memtableFull)
 	if t.log.Err() != nil {
 		return t.fail(err)
+	}
+	if isDiskFault(err) {
+		t.faults.record(t.o.Logger, "rotation of the log", err)
+		return newDiskFaultError(err)
 	}
 	if err == nil {
 		t.setMemtableLimit(memtableFull)
@@ -203,7 +207,10 @@ func (t *Tree) prepareLoop() {
 	defer t.workers.Done()
 	for !t.stopped.Load() && t.failure() == nil {
 		err := t.prepareSegment()
-		if err != nil && !vfs.Lacking(err) {
+		switch {
+		case isDiskFault(err):
+			t.faults.record(t.o.Logger, "preallocation of the log", err)
+		case err != nil && !vfs.Lacking(err):
 			t.fail(err)
 		}
 		t.growFlushReserveInAdvance()

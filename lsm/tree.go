@@ -99,12 +99,14 @@ type Tree struct {
 	closing          atomic.Bool   // Close has begun, and the WAL buffer accepts no more writes
 	isolated         atomic.Bool   // corrupt files are quarantined; set by Isolate
 	closeStarted     chan struct{}
-	// flushBlocked is set while flushes are stalled by a lack of disk space. This includes waiting for a compaction
-	// that has no space, and failing to reserve space for the next flush.
+	// flushBlocked is set while flushes are stalled by a temporary error. This includes waiting for a compaction
+	// that has such an error, and failing to reserve space for the next flush.
 	flushBlocked atomic.Bool
 	reserve      flushReserve
-	logBlocked   atomic.Bool           // an asynchronous WAL is waiting for disk space
-	lastShortage atomic.Pointer[error] // the latest lack of space, descriptors or memory
+	logBlocked   atomic.Bool           // the WAL is waiting for a temporary error to pass
+	commitRetry  *time.Timer           // wakes logLoop while logBlocked is set under SyncAlways
+	lastShortage atomic.Pointer[error] // the latest temporary error, such as a lack of space
+	faults       faultLog
 	stats        stats
 	ghost        invariantState
 

@@ -28,7 +28,7 @@ var (
 	Timeout         = run.ErrTimeout
 	Partial         = newPublicError("too few replicas confirmed")
 	NoSpace         = newPublicError("no space left on the volume")
-	ReadOnly        = newPublicError("read-only after a failed sync")
+	ReadOnly        = newPublicError("read-only after a disk error")
 	DataLoss        = wording.Errorf("kvstore: no undamaged copy is left (the way out is {Restore|'kvctl restore'}, from the stopped members if older copies were put back, else from a backup)")
 	Closed          = run.ErrClosed
 	Locked          = newPublicError("data directory is in use")
@@ -53,7 +53,7 @@ var (
 	NotOwner     = newInternalError("owns no copy of the key")
 	Stale        = newInternalError("knows a newer epoch")
 	Disconnected = newInternalError("connection lost")
-	Uncertain    = newInternalError("may or may not have it: its log failed")
+	Uncertain    = newInternalError("may or may not have it: its disk failed")
 	Behind       = newInternalError("promised the other owners that nothing so old will follow")
 	Down         = newInternalError("dead or not reachable")
 	Older        = newInternalError("an older version, which does not know the question")

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"strings"
+	"syscall"
 
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/group"
@@ -111,6 +112,15 @@ func FromEngine(err error) error {
 	return err
 }
 
+// RootCause returns the text that follows the storage engine's ErrReadOnly in err: what has failed, and the system's
+// error. Unlike err itself, it says nothing about the outcome of a write.
+func RootCause(err error) string {
+	if _, cause, ok := strings.Cut(err.Error(), lsm.ErrReadOnly.Error()+": "); ok {
+		return cause
+	}
+	return err.Error()
+}
+
 // An engineError wraps a storage engine error and shortens its text, so that the full message does not say
 // "invalid" twice.
 type engineError struct{ error }
@@ -125,8 +135,12 @@ func (e engineError) Unwrap() error { return e.error }
 // A noSpaceError wraps lsm.ErrNoSpace so that it also matches NoSpace.
 type noSpaceError struct{ error }
 
-// Error returns a one-line message that mentions the lack of space only once.
+// Error returns a one-line message that mentions the lack of space only once. It names a quota or a limit on the size
+// of files, since the volume then shows free space.
 func (e noSpaceError) Error() string {
+	if errno, ok := errors.AsType[syscall.Errno](e.error); ok && errno != syscall.ENOSPC {
+		return fmt.Sprintf("%v: %v", NoSpace, errno)
+	}
 	if where, ok := strings.CutSuffix(e.error.Error(), ": "+lsm.ErrNoSpace.Error()); ok {
 		return fmt.Sprintf("%v: %s", NoSpace, where)
 	}

@@ -306,7 +306,8 @@ func (c *Clock) IssueTimestamp(ctx context.Context, lowerBound uint64, deadline 
 		if errors.Is(r.err, errs.Uncertain) {
 			// The clock's new upper bound may or may not have been saved, but the client's write has certainly not
 			// begun. Return a definite error instead of an unknown outcome.
-			return 0, fmt.Errorf("%w: the log failed before the write was stamped; check the disk and reopen the node", errs.ReadOnly)
+			return 0, fmt.Errorf("%w: the log failed before the write was stamped; check the disk and reopen the node (%s)",
+				errs.ReadOnly, errs.RootCause(r.err))
 		}
 		if r.err != nil {
 			return 0, r.err

@@ -8,12 +8,24 @@ import (
 var (
 	// ErrCorrupt is matched by every *CorruptError.
 	ErrCorrupt = errors.New("lsm: damaged file; use another copy of the data")
-	// ErrUnreadable means that reading a file failed twice in a row. The data may still be intact.
+	// ErrUnreadable means that a file could not be opened, or that reading it failed twice in a row.
+	// The data may still be intact.
 	ErrUnreadable = errors.New("lsm: file cannot be read; look for errors of its device")
+	// ErrUnwritable is matched by the errors that Unwritable returns.
+	ErrUnwritable = errors.New("lsm: a new file cannot be written")
 	// ErrIncompatible means that a file needs a newer version of this library, or an encryption key that was not
 	// provided.
 	ErrIncompatible = errors.New("lsm: the file needs a newer version of this library")
 )
+
+// Unwritable marks err as an I/O error on a file that holds no needed data, so that the work can start again with
+// another file. The message stays the same.
+func Unwritable(err error) error { return unwritableError{err} }
+
+type unwritableError struct{ error }
+
+func (e unwritableError) Is(target error) bool { return target == ErrUnwritable }
+func (e unwritableError) Unwrap() error        { return e.error }
 
 // A CorruptError describes corrupt data in a file. Offset is the start of the corrupt block, WAL group or section.
 type CorruptError struct {

@@ -197,7 +197,7 @@ func (w *Writer) flush(n int) {
 		return
 	}
 	if _, err := w.f.WriteAt(w.buf, int64(w.off)); err != nil {
-		w.fail(fmt.Errorf("table: write %s: %w", w.name, err))
+		w.fail(fmt.Errorf("table: write %s: %w", w.name, base.Unwritable(err)))
 		return
 	}
 	w.hash.Write(w.buf)
@@ -256,7 +256,7 @@ func (w *Writer) Finish() (Meta, error) {
 	}
 	if defences.TableSync {
 		if err := w.f.Sync(); err != nil {
-			return Meta{}, w.fail(fmt.Errorf("table: sync %s: %w", w.name, err))
+			return Meta{}, w.fail(fmt.Errorf("table: sync %s: %w", w.name, base.Unwritable(err)))
 		}
 	}
 	// XFS may allocate up to twice the size of a growing file, and keeps the excess while the file is open.

@@ -58,7 +58,8 @@ type Position struct {
 //
 // Invariant: nothing more is written after a Write error other than a resource shortage (vfs.Lacking), after any
 // Sync error, or after a Rotate error that could not be rolled back. The kernel may have dropped the dirty pages,
-// so a retry would report lost data as durable.
+// so a retry would report lost data as durable. A segment that could not be created (base.ErrUnwritable) was never
+// part of the log, and does not stop it.
 type Writer struct {
 	o            WriterOptions
 	file         vfs.File // nil before the first Rotate
@@ -140,7 +141,8 @@ func (w *Writer) HasUnsyncedWrites() bool { return w.synced < w.at.Sequence }
 // records. On success, the group and the new segment's name are durable. After PrepareNextSegment, starting the
 // segment costs one small write and a sync.
 //
-// If Rotate fails with a resource shortage (vfs.Lacking) and w.Err returns nil, the current segment remains usable.
+// If Rotate fails with a resource shortage (vfs.Lacking) or base.ErrUnwritable, and w.Err returns nil, the current
+// segment remains usable.
 //
 // Invariant: every segment in use begins with a valid commit group, which tells recovery the segment's first
 // sequence number.
@@ -163,7 +165,7 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 	w.free.Unlock()
 	s, err := w.takeNextSegment(headBytes+int64(len(b)), allocate)
 	if err != nil {
-		if !vfs.Lacking(err) {
+		if !vfs.Lacking(err) && !errors.Is(err, base.ErrUnwritable) {
 			w.err = err
 		}
 		return err
@@ -236,7 +238,8 @@ func (w *Writer) switchTo(s *segment, at Position) {
 }
 
 // PrepareNextSegment creates the next segment in advance, if there is none yet, so that Rotate does not have to. It
-// may be called by any one goroutine at a time. After an error other than vfs.ErrNoSpace, the log must not be used.
+// may be called by any one goroutine at a time. After an error other than a resource shortage or
+// base.ErrUnwritable, the log must not be used.
 func (w *Writer) PrepareNextSegment() error {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
@@ -286,10 +289,7 @@ func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) 
 	name := w.name(s.number)
 	err := w.recycle(s, name, allocate)
 	if err == nil && s.file == nil {
-		if s.file, err = w.o.FS.Create(name); err == nil {
-			tryDisableCopyOnWrite(s.file)
-			err = w.initSegmentFile(s.file, s, allocate)
-		}
+		err = w.createSegmentFile(s, name, allocate)
 	}
 	if err == nil {
 		// Sync the directory. Otherwise a crash could lose the file after writes to it were acknowledged.
@@ -308,6 +308,17 @@ func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) 
 	return s, nil
 }
 
+// createSegmentFile gives s a new file.
+func (w *Writer) createSegmentFile(s *segment, name string, allocate bool) error {
+	f, err := w.o.FS.Create(name)
+	if err != nil {
+		return base.Unwritable(err)
+	}
+	s.file = f
+	tryDisableCopyOnWrite(f)
+	return w.initSegmentFile(f, s, allocate)
+}
+
 // tryDisableCopyOnWrite disables copy-on-write for f, so that its preallocated space stays writable when the volume
 // is full. It returns false if that is no longer possible because the file has data.
 func tryDisableCopyOnWrite(f vfs.File) (notTooLate bool) {
@@ -319,7 +330,7 @@ func tryDisableCopyOnWrite(f vfs.File) (notTooLate bool) {
 func (w *Writer) initSegmentFile(f vfs.File, s *segment, allocate bool) error {
 	size, err := f.Size()
 	if err != nil {
-		return err
+		return base.Unwritable(err)
 	}
 	s.capacity = max(s.capacity, size)
 	if allocate && size < s.capacity {
@@ -328,12 +339,12 @@ func (w *Writer) initSegmentFile(f vfs.File, s *segment, allocate bool) error {
 			size = s.capacity
 		case !vfs.Lacking(err):
 			// Only a resource shortage is tolerated, since the file can then grow on demand. Other errors are returned.
-			return err
+			return base.Unwritable(err)
 		}
 	}
 	s.size = size
 	if _, err := f.WriteAt(appendSegmentHead(nil, s.number, s.salt, size), 0); err != nil {
-		return err
+		return base.Unwritable(err)
 	}
 	return f.Sync()
 }
@@ -403,8 +414,9 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 	if s.file, err = w.o.FS.OpenReadWrite(name); err != nil {
 		s.file = nil
 		w.o.Remove(name)
+		return base.Unwritable(err)
 	}
-	return err
+	return nil
 }
 
 // abandonRecycling removes the released file old, which could not be reused for s.

@@ -1,0 +1,91 @@
+package lsm
+
+import (
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/vfs"
+)
+
+// A disk error is temporary if it leaves no doubt about what the tree has stored. That holds for a table that cannot
+// be read, and for a new table or WAL segment that cannot be written, because nothing refers to that file yet. The
+// operation is abandoned and starts again with a new file, so no failed sync is ever repeated.
+//
+// Writes continue until the memtables are full, and then get a diskFaultError until a retry succeeds. Other errors of
+// the WAL, the manifest or their directory make the tree read-only: see Tree.fail.
+
+// errDirSync marks a failed sync of a directory with new tables. It is not temporary, because the kernel may have
+// dropped the entry of a WAL segment or manifest along with theirs.
+var errDirSync = errors.New("lsm: syncing the directory")
+
+// isDiskFault reports whether err is a temporary disk error other than a lack of space, descriptors or memory.
+func isDiskFault(err error) bool {
+	if _, final := errors.AsType[*readOnlyError](err); final || vfs.Lacking(err) || errors.Is(err, errDirSync) {
+		return false
+	}
+	return errors.Is(err, base.ErrUnreadable) || errors.Is(err, base.ErrUnwritable)
+}
+
+// isTemporary reports whether the operation that returned err may be retried.
+func isTemporary(err error) bool { return err != nil && (vfs.Lacking(err) || isDiskFault(err)) }
+
+// A diskFaultError is an ErrReadOnly that ends without reopening the tree.
+type diskFaultError struct{ cause error }
+
+// newDiskFaultError wraps cause, unless it is a diskFaultError already.
+func newDiskFaultError(cause error) *diskFaultError {
+	if e, ok := errors.AsType[*diskFaultError](cause); ok {
+		return e
+	}
+	return &diskFaultError{cause}
+}
+
+func (e *diskFaultError) Error() string {
+	return "lsm: writes resume by themselves once the disk works again: " + e.cause.Error()
+}
+
+func (e *diskFaultError) Unwrap() []error { return []error{ErrReadOnly, e.cause} }
+
+// faultWarningInterval is the minimum time between two warnings about operations that are retried.
+const faultWarningInterval = time.Minute
+
+// A faultLog remembers the latest temporary disk error, and limits the warnings about such errors.
+type faultLog struct {
+	mu       sync.Mutex
+	err      error
+	at       time.Time
+	warnedAt time.Time
+}
+
+// record notes that op has failed with err and will be retried.
+func (l *faultLog) record(log *slog.Logger, op string, err error) {
+	now := systemNow()
+	l.mu.Lock()
+	due := l.err == nil || now.Sub(l.warnedAt) >= faultWarningInterval
+	l.err = err
+	l.at = now
+	if due {
+		l.warnedAt = now
+	}
+	l.mu.Unlock()
+	if due {
+		log.Warn("lsm: a "+op+" failed with a disk error and will be retried; check the volume", "error", err)
+	}
+}
+
+// pauseWritesOnDiskFault refuses new writes under SyncAlways for as long as commits end with a temporary disk error.
+// It has logLoop try again by itself, so that Refuses turns false even if nobody writes. err is the result of the
+// latest commit.
+func pauseWritesOnDiskFault(t *Tree, err error) {
+	switch {
+	case err != nil && isDiskFault(err):
+		t.lastShortage.Store(&err)
+		t.logBlocked.Store(true)
+		t.commitRetry.Reset(retryAfter)
+	case t.logBlocked.Load():
+		t.logBlocked.Store(false)
+	}
+}
