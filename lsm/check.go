@@ -60,9 +60,9 @@ func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
 		dir = filename.ToPortable(dir)
 		cold = filename.ToPortableNames(cold)
 	}
-	lock, err := fsys.Lock(path.Join(dir, base.LockName))
+	lock, err := lockDirectory(fsys, dir)
 	if err != nil {
-		return Report{}, fmt.Errorf("lsm: locking %s: %w", dir, err)
+		return Report{}, err
 	}
 	c := dirChecker{fsys: fsys, dir: dir}
 	if len(cold) > 0 {

@@ -149,10 +149,8 @@ func (t *Tree) hasColdTables() bool {
 // lockColdDir locks the cold directory. A tree opened on a copy of the main directory would use the same cold
 // directory. Without the lock, that tree would delete our cold tables that its own manifest does not list.
 func (t *Tree) lockColdDir() (err error) {
-	if t.coldLock, err = t.o.FS.Lock(path.Join(t.cold, base.LockName)); err != nil {
-		return fmt.Errorf("lsm: locking %s: %w", t.cold, err)
-	}
-	return nil
+	t.coldLock, err = lockDirectory(t.o.FS, t.cold)
+	return err
 }
 
 func (t *Tree) unlockColdDir() error {

@@ -149,6 +149,9 @@ func (t *Tree) commitWithSync() (committed bool) {
 // written.
 func (t *Tree) prepareMemtableForCommit() error {
 	err := t.rotateIfDue()
+	if err == nil {
+		err = t.files.writeError()
+	}
 	if t.isFlushReserveLow(t.activeMemtableSize()) {
 		wake(t.prepareSignal)
 	}

@@ -302,7 +302,9 @@ func (t *Tree) beginCompactionLocked(
 ) (*compactionJob, error) {
 	for i, s := range v.slices {
 		for k, r := range s {
-			runsBySlice[i][k].Busy = t.mu.busy[r]
+			// Avoid unreadable tables, or a failing compaction would be picked again and again and starve all others.
+			// Once flushes stall, let it fail, so that writers get its error.
+			runsBySlice[i][k].Busy = t.mu.busy[r] || (len(s) < maxRuns && r.hasUnreadableTable())
 		}
 	}
 	j := t.nextManualJobLocked(v)

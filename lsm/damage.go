@@ -1,20 +1,19 @@
 package lsm
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path"
 	"slices"
-	"time"
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/vclock"
 )
 
-// maxQuarantined limits the number of corrupt files kept for analysis. The oldest files are deleted first.
+// maxQuarantined limits the number of corrupt files kept for analysis once their data is recovered. The oldest files are
+// deleted first.
 const maxQuarantined = 8
 
 // A Range is an inclusive token range whose data was lost with a quarantined file and has not been recovered yet.
@@ -84,7 +83,13 @@ func (t *Tree) Healed(ranges ...Range) error {
 	if err := t.checkWritable(); err != nil || len(ranges) == 0 {
 		return err
 	}
-	return t.commitEdit(e, nil)
+	if err := t.commitEdit(e, nil); err != nil {
+		return err
+	}
+	if len(t.manifest.State().Damaged) == 0 {
+		pruneQuarantinedFiles(t)
+	}
+	return nil
 }
 
 // Doubt marks the tokens from lo to hi, inclusive, as damaged although no file is corrupt, for example because the
@@ -119,18 +124,8 @@ func (t *Tree) checkWritable() error {
 	return t.failure()
 }
 
-// rereadDelay is how long the tree waits before it rereads a table after an I/O error. The delay lets a short
-// outage of the volume pass.
-const rereadDelay = 10 * time.Second
-
-// An unreadableTable is a table that had an I/O error, with the time since Open at which to read it again.
-type unreadableTable struct {
-	f   *tableFile
-	due time.Duration
-}
-
-// noteReadError handles an error from reading f and returns the error to report. If quarantine is enabled,
-// corruption schedules f for quarantine, and a device error schedules a reread after rereadDelay.
+// noteReadError handles an error from reading f and returns the error to report. A device error schedules a reread.
+// Corruption schedules f for quarantine, if that is enabled.
 func (f *tableFile) noteReadError(err error) error {
 	missing := errors.Is(err, fs.ErrNotExist)
 	if missing || errors.Is(err, base.ErrUnreadable) {
@@ -138,18 +133,27 @@ func (f *tableFile) noteReadError(err error) error {
 			return errors.Join(gone, err)
 		}
 	}
-	if missing {
+	if missing && f.isAbsentFromListing() {
 		err = base.Corrupt(f.name(), 0, "a table", "no such file")
+	} else if missing {
+		err = fmt.Errorf("%w: %w: %w", base.ErrUnreadable, errCannotOpen, err)
 	}
-	if f.t.quarantineEnabled() {
-		switch {
-		case errors.Is(err, ErrCorrupt):
+	switch {
+	case errors.Is(err, ErrCorrupt):
+		if f.t.quarantineEnabled() {
 			f.markCorrupt(err)
-		case errors.Is(err, base.ErrUnreadable):
-			f.scheduleReread(err)
 		}
+	case errors.Is(err, base.ErrUnreadable):
+		f.t.unreadable.add(f, err)
 	}
 	return err
+}
+
+// isAbsentFromListing reports whether f's directory is there, but f is not. A file also seems to be missing while its
+// volume is not mounted.
+func (f *tableFile) isAbsentFromListing() bool {
+	names, err := f.t.o.FS.List(path.Dir(f.name()))
+	return err == nil && !slices.Contains(names, path.Base(f.name()))
 }
 
 // checkColdVolume returns an error if f is a cold table and the whole cold directory is unreadable.
@@ -170,67 +174,6 @@ func (f *tableFile) markCorrupt(err error) {
 	f.t.mu.corrupt = append(f.t.mu.corrupt, f)
 	f.t.mu.Unlock()
 	wake(f.t.maintenanceSignal)
-}
-
-// scheduleReread schedules f to be verified after rereadDelay.
-func (f *tableFile) scheduleReread(err error) {
-	if f.unreadable.Swap(true) {
-		return
-	}
-	f.t.o.Logger.Warn("lsm: a table cannot be read; it will be read again", "in", rereadDelay, "error", err)
-	f.t.mu.Lock()
-	f.t.mu.unreadable = append(f.t.mu.unreadable, unreadableTable{f, f.t.timeSinceOpen() + rereadDelay})
-	f.t.mu.Unlock()
-	wake(f.t.maintenanceSignal)
-}
-
-// rereadUnreadableTables verifies the tables whose reread is due. It returns the time until the next reread, or 0
-// if none is scheduled.
-func (t *Tree) rereadUnreadableTables() (wait time.Duration) {
-	t.mu.Lock()
-	sick := t.mu.unreadable
-	t.mu.unreadable = nil
-	t.mu.Unlock()
-	for _, s := range sick {
-		if s.due <= t.timeSinceOpen() && !s.f.verifyAfterIOError() {
-			continue
-		}
-		s.due = max(s.due, t.timeSinceOpen()+retryAfter)
-		if rest := s.due - t.timeSinceOpen(); wait == 0 || rest < wait {
-			wait = rest
-		}
-		t.mu.Lock()
-		t.mu.unreadable = append(t.mu.unreadable, s)
-		t.mu.Unlock()
-	}
-	return wait
-}
-
-// verifyAfterIOError verifies all of f after an earlier I/O error, and marks it corrupt if it is still unreadable. It returns
-// true if the check must be repeated later because the whole volume is unreachable.
-func (f *tableFile) verifyAfterIOError() bool {
-	live := f.t.pinTable(f.ID)
-	if live == nil {
-		return false // A compaction has removed the table.
-	}
-	defer f.t.unpin(live)
-	if live != f {
-		return false // The table has moved to the cold directory.
-	}
-	r, err := f.open()
-	if err == nil {
-		err = errors.Join(r.Verify(func(int) error { return f.t.checkInterrupted(context.Background()) }), r.release())
-	}
-	switch {
-	case !errors.Is(err, base.ErrUnreadable):
-		f.unreadable.Store(false)
-		f.noteReadError(err)
-		return false
-	case f.checkColdVolume() != nil:
-		return true
-	}
-	f.markCorrupt(fmt.Errorf("%w: %w", base.Corrupt(f.name(), 0, "a table", "a file that cannot be read"), err))
-	return false
 }
 
 // quarantineCorruptTables removes the tables marked corrupt from the tree and records their ranges as damaged.
@@ -291,21 +234,31 @@ func (f *tableFile) lostRanges(dropped base.Spans) (lost []manifest.DamagedSpan)
 	return lost
 }
 
-// quarantineFile renames a corrupt file so that the tree ignores it, and deletes the oldest such files beyond
-// maxQuarantined. The files are kept only for analysis, so errors are not returned.
+// quarantineFile renames a corrupt file so that the tree ignores it. Errors are not returned, since the manifest no
+// longer names the file.
 func (t *Tree) quarantineFile(name string) {
 	if err := t.o.FS.Rename(name, name+base.DamagedSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.o.Logger.Warn("lsm: cannot rename a damaged file to keep it for analysis", "file", name, "error", err)
 	}
-	aside := func(name string) bool { return path.Ext(name) == base.DamagedSuffix }
-	names, err := t.o.FS.List(path.Dir(name))
-	if err != nil {
-		return
-	}
-	names = slices.DeleteFunc(names, func(name string) bool { return !aside(name) })
-	for len(names) > maxQuarantined {
-		t.o.FS.Remove(path.Join(path.Dir(name), names[0]))
-		names = names[1:]
+	pruneQuarantinedFiles(t)
+}
+
+// pruneQuarantinedFiles deletes the oldest quarantined files beyond maxQuarantined in each directory. It deletes nothing
+// until all damage is healed, because these files may hold the last copy of some data.
+func pruneQuarantinedFiles(t *Tree) {
+	for _, dir := range []string{t.dir, t.cold} {
+		if dir == "" {
+			continue
+		}
+		names, _ := t.o.FS.List(dir) // After an error, the files stay until the next call.
+		// Check after listing, because a file is renamed only once its damage is recorded.
+		if len(t.manifest.State().Damaged) > 0 {
+			return
+		}
+		names = slices.DeleteFunc(names, func(name string) bool { return path.Ext(name) != base.DamagedSuffix })
+		for _, name := range names[:max(len(names)-maxQuarantined, 0)] {
+			t.o.FS.Remove(path.Join(dir, name))
+		}
 	}
 }
 
@@ -347,8 +300,8 @@ func (t *Tree) maintenanceLoop() {
 			if t.o.ColdDir != "" {
 				retry.Reset(coldCheckInterval)
 			}
-			if wait := t.rereadUnreadableTables(); wait > 0 {
-				retry.Reset(wait)
+			if next := t.unreadable.rereadDue(t.timeSinceOpen()); next > 0 {
+				retry.Reset(next - t.timeSinceOpen())
 			}
 			if err := t.quarantineCorruptTables(); err != nil {
 				t.o.Logger.Warn("lsm: cannot quarantine a damaged table; will retry", "error", err)

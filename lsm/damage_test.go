@@ -226,7 +226,7 @@ func TestLostTable(t *testing.T) {
 	}
 }
 
-// TestAside bounds the files that are kept for analysis.
+// TestAside bounds the files that are kept for analysis, once their data is healed.
 func TestAside(t *testing.T) {
 	disk := vfs.NewMem(1)
 	o := isolating(disk)
@@ -254,7 +254,9 @@ func TestAside(t *testing.T) {
 		require.Contains(t, tree.Damaged(), <-told)
 	}
 	require.Equal(t, uint64(maxQuarantined+3), tree.Metrics().SetAside)
-	require.NoError(t, tree.discardUnusedTables()) // waits for one that has renamed the last file, and not yet removed the oldest
+	require.NoError(t, tree.discardUnusedTables()) // waits for one that is renaming the last file
+	require.Len(t, filesOf(t, disk, "db", base.DamagedSuffix), maxQuarantined+3, "none is healed")
+	require.NoError(t, tree.Healed(tree.Damaged()...))
 	require.Len(t, filesOf(t, disk, "db", base.DamagedSuffix), maxQuarantined)
 }
 

@@ -76,6 +76,16 @@ func (l *faultLog) record(log *slog.Logger, op string, err error) {
 	}
 }
 
+// current returns the latest error if it is so recent that the retries are probably still failing.
+func (l *faultLog) current() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if systemNow().Sub(l.at) > 2*fileCheckInterval {
+		return nil
+	}
+	return l.err
+}
+
 // pauseWritesOnDiskFault refuses new writes under SyncAlways for as long as commits end with a temporary disk error.
 // It has logLoop try again by itself, so that Refuses turns false even if nobody writes. err is the result of the
 // latest commit.

@@ -214,6 +214,15 @@ func (m *metadataCache) closeFilesLocked(keep *tableResource) {
 	}
 }
 
+// evictFile evicts the descriptor of f, if it has one. It returns evicted resources that the caller must release.
+func (m *metadataCache) evictFile(f *tableFile) (free []*tableResource) {
+	m.mu.Lock()
+	if p := f.file.Load(); p != nil {
+		m.evictLocked(p)
+	}
+	return m.unlockAndReclaim()
+}
+
 func (m *metadataCache) evictLocked(p *tableResource) {
 	m.removeLocked(p)
 	p.slot.Store(nil)
@@ -370,7 +379,7 @@ func tableOpenError(err error) error {
 	if errors.Is(err, fs.ErrNotExist) || vfs.Lacking(err) {
 		return fmt.Errorf("lsm: opening a table: %w", err)
 	}
-	return fmt.Errorf("%w: opening a table: %w", base.ErrUnreadable, err)
+	return fmt.Errorf("%w: %w: %w", base.ErrUnreadable, errCannotOpen, err)
 }
 
 // cacheOpenFile installs file as the table's descriptor, with the given number of pins. It returns nil if the table

@@ -46,9 +46,9 @@ func Open(dir string, o *Options) (*Tree, error) {
 	if err := vfs.MakeDir(opts.FS, dir); err != nil {
 		return nil, fmt.Errorf("lsm: creating the directory: %w", err)
 	}
-	lock, err := opts.FS.Lock(path.Join(dir, base.LockName))
+	lock, err := lockDirectory(opts.FS, dir)
 	if err != nil {
-		return nil, fmt.Errorf("lsm: locking %s: %w", dir, err)
+		return nil, err
 	}
 	t, err := openInLockedDir(dir, opts, lock)
 	if errors.Is(err, ErrNoSpace) {
@@ -88,6 +88,8 @@ func openInLockedDir(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	if invariants.Enabled {
 		t.installAuditFS()
 	}
+	t.files.t = t
+	t.files.lock = make(chan struct{}, 1)
 	t.mu.busy = map[*run]bool{}
 	t.mu.refused = make(chan struct{})
 	t.space.checkSignal = make(chan struct{}, 1)
@@ -146,12 +148,13 @@ func (t *Tree) start() {
 	}
 	t.background.Add(1)
 	go t.logLoop()
-	t.workers.Add(5 + numCompactors())
+	t.workers.Add(6 + numCompactors())
 	go t.prepareLoop()
 	go t.flushLoop()
 	go t.maintenanceLoop()
 	go t.samplingLoop()
 	go t.headroomLoop()
+	go t.files.run()
 	for range numCompactors() {
 		go t.compactLoop()
 	}

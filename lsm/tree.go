@@ -88,6 +88,8 @@ type Tree struct {
 	recentWrites      recentWrites
 	space             spaceState
 	leftovers         leftoverFiles
+	unreadable        unreadableTables
+	files             fileGuard
 	// horizonMoves counts the calls of HorizonMoved. A change tells the garbage sampler that more tombstones may be
 	// purgeable.
 	horizonMoves     atomic.Uint64
@@ -124,10 +126,9 @@ type Tree struct {
 		dueGroups         []keyGroupGarbage          // key groups scheduled for compaction
 		// unusedTables lists the tables that no version references and that are waiting to be discarded.
 		unusedTables []*tableFile
-		corrupt      []*tableFile      // tables waiting to be quarantined
-		unreadable   []unreadableTable // tables waiting to be reread after an I/O error
-		versions     int               // number of live versions and table pins
-		logDone      bool              // logLoop has ended
+		corrupt      []*tableFile // tables waiting to be quarantined
+		versions     int          // number of live versions and table pins
+		logDone      bool         // logLoop has ended
 		closed       bool
 		err          error // the first failure, which made the tree read-only
 	}
@@ -195,9 +196,12 @@ func (f *readOnlyError) Unwrap() []error { return []error{ErrReadOnly, permanent
 // If the wait is long, it logs the reason. A scan started with iter.Pull2 blocks Close until its stop function is
 // called.
 //
-// Close returns the error that made the tree read-only, if any. It may be called more than once, but not from a
+// If another program has deleted or truncated the log or the manifest, Close first saves their data again. It returns
+// an error if that fails, or if the tree has become read-only. It may be called more than once, but not from a
 // completion callback, the body of a Scan, or the iterator passed to Ingest.
 func (t *Tree) Close() error {
+	var unsaved error
+	t.waitAndWarnIfSlow("a check of the log and the manifest", func() { unsaved = t.files.checkBeforeClose() })
 	t.mu.Lock()
 	again := t.mu.closed
 	t.mu.closed = true
@@ -217,7 +221,7 @@ func (t *Tree) Close() error {
 	if err == nil {
 		err = t.failure()
 	}
-	t.closeErr = errors.Join(err, t.shutDown())
+	t.closeErr = errors.Join(err, unsaved, t.shutDown())
 	close(t.closeDone)
 	return t.closeErr
 }
@@ -246,7 +250,7 @@ func (t *Tree) shutDown() error {
 	t.releaseResources(t.metadata.close()...)
 	err = errors.Join(err, t.recordLogEnd(), t.log.ShrinkSegments())
 	t.removeLeftovers()
-	return errors.Join(err, t.manifest.Close(), t.unlockColdDir(), t.lock.Close())
+	return errors.Join(err, t.manifest.Close(), t.unlockColdDir(), t.files.unlock(), t.lock.Close())
 }
 
 // recordLogEnd records the end of the log in the manifest, so that the next Open detects

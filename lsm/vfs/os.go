@@ -105,6 +105,27 @@ var processLocks struct {
 type osLock struct {
 	file *os.File
 	info os.FileInfo
+	dir  *osLock // set by LockDir
+}
+
+// LockDir also locks the directory of the lock file, until Close. It fails only with ErrLocked. Other errors are
+// ignored, because Windows and some network file systems cannot lock a directory.
+func (l *osLock) LockDir() error {
+	f, err := openWithRetry(func() (*os.File, error) { return os.Open(filepath.Dir(l.file.Name())) })
+	if err != nil {
+		return nil
+	}
+	dir := &osLock{file: f}
+	err = dir.acquire()
+	if err == nil {
+		l.dir = dir
+		return nil
+	}
+	f.Close()
+	if errors.Is(err, ErrLocked) {
+		return err
+	}
+	return nil
 }
 
 func (l *osLock) acquire() error {
@@ -146,6 +167,9 @@ func (l *osLock) removeFromProcessLocks() {
 // Closing the file is not enough. A child process that is just starting holds a copy of the descriptor, and
 // therefore the lock, until it calls exec.
 func (l *osLock) Close() error {
+	if l.dir != nil {
+		_ = l.dir.Close() // A second Close is reported below.
+	}
 	// If unlocking fails, the lock is released when the last copy of the descriptor is closed.
 	_ = unlockFile(l.file)
 	err := l.file.Close()

@@ -66,7 +66,7 @@ var graph = map[string]edges{
 	"lsm": {
 		imports: []string{"vclock", "lsm/vfs", "lsm/internal/audit", "lsm/internal/base", "lsm/internal/wal", "lsm/internal/memtable",
 			"lsm/internal/table", "lsm/internal/manifest", "lsm/internal/compaction", "lsm/internal/offheap", "lsm/internal/cache", "lsm/internal/defences",
-			"internal/base/filename", "internal/base/outlet", "internal/base/prefetch", "internal/base/pace", "internal/base/run", "internal/base/scalemodel", "internal/base/worst"},
+			"internal/base/diskhealth", "internal/base/filename", "internal/base/outlet", "internal/base/prefetch", "internal/base/pace", "internal/base/run", "internal/base/scalemodel", "internal/base/worst"},
 		modules: []string{xxhash, xsync, xtime},
 		tests:   []string{"internal/base/group", compress}, // the latter of the second reader of FORMAT.md
 	},
@@ -75,6 +75,7 @@ var graph = map[string]edges{
 	"internal/base/group":      {imports: []string{"ring"}, modules: []string{xxhash}},
 	"internal/base/cgroup":     {},
 	"internal/base/scalemodel": {},
+	"internal/base/diskhealth": {},
 	"internal/base/filename":   {},
 	"internal/base/names":      {},
 	"internal/base/older":      {imports: []string{"internal/bridge"}},
@@ -104,7 +105,7 @@ var graph = map[string]edges{
 	"internal/base/cursor":     {imports: []string{"internal/base/errs", "internal/base/group"}},
 	"internal/base/access":     {imports: []string{"internal/base/errs", "internal/base/group", "internal/base/run", "internal/secret"}},
 	"internal/room":            {imports: []string{"internal/base/errs", "internal/base/run"}},
-	"internal/store":           {imports: part("internal/base/filename", "internal/store/clock", "internal/base/pace", "internal/store/series", "internal/store/sums", "internal/store/throttle", "lsm", "lsm/vfs", "topology")},
+	"internal/store":           {imports: part("internal/base/diskhealth", "internal/base/filename", "internal/store/clock", "internal/base/pace", "internal/store/series", "internal/store/sums", "internal/store/throttle", "lsm", "lsm/vfs", "topology")},
 	"internal/cluster":         {imports: part("internal/base/pace", "internal/cluster/fleet", "internal/store/clock", "gossip", "internal/base/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport")},
 	"internal/coord/owner":     {imports: part("crdt", "internal/base/pace", "internal/cluster", "internal/coord/siblings", "internal/store", "lsm", "transport"), tests: wholeNodes},
 	"internal/base/pace":       {},

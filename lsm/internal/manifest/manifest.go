@@ -35,7 +35,7 @@ const (
 // ErrClosed is returned for edits after Close.
 var ErrClosed = errors.New("manifest: closed")
 
-// Manifest is the open manifest of a directory. Its methods, except State, are not safe for concurrent use. The
+// Manifest is the open manifest of a directory. Its methods, except State and MayBeLost, are not safe for concurrent use. The
 // caller must hold the directory's lock.
 type Manifest struct {
 	fs      vfs.FS
@@ -46,6 +46,9 @@ type Manifest struct {
 
 	at        framePosition // where the next frame goes
 	rewriteAt int64         // length beyond which the file is rewritten
+
+	minBytes  atomic.Int64 // size below which the file has lost edits
+	truncated atomic.Bool  // an edit has found the file too short
 
 	// dirEntryUnsynced is set while the file's directory entry may not be durable. The directory must be synced before
 	// the next edit.
@@ -85,7 +88,8 @@ func Open(fs vfs.FS, dir string) (*Manifest, error) {
 		f.Close()
 		return nil, err
 	}
-	m := &Manifest{fs: fs, dir: dir, f: f, builder: d, at: at}
+	m := &Manifest{fs: fs, dir: dir, f: f, builder: d}
+	m.advanceTo(at)
 	m.state.Store(d.snapshot())
 	m.rewriteAt = max(MinRewriteBytes, rewriteFactor*int64(len(m.State().appendAsEdit(nil))))
 	if !m.hasSyncMarker() && defences.ManifestSeal {
@@ -201,6 +205,7 @@ func (m *Manifest) Apply(e Edit) error {
 			return err
 		}
 	}
+	m.noteIfTruncated()
 	frame := appendFrame(nil, m.at, payload)
 	if _, err := m.f.WriteAt(frame, m.at.end); err != nil {
 		if err := truncateAndSync(m.f, m.at.end); err != nil {
@@ -214,7 +219,7 @@ func (m *Manifest) Apply(e Edit) error {
 			return m.err
 		}
 	}
-	m.at = m.at.afterFrame(payload, frameChecksum(frame))
+	m.advanceTo(m.at.afterFrame(payload, frameChecksum(frame)))
 	m.builder.apply(e)
 	m.state.Store(m.builder.snapshot())
 
@@ -294,7 +299,8 @@ func (m *Manifest) rewrite() error {
 		}
 		return fmt.Errorf("manifest: rewrite: %w", err)
 	}
-	m.at = at
+	m.advanceTo(at)
+	m.truncated.Store(false)
 	m.rewriteAt = max(MinRewriteBytes, rewriteFactor*at.end)
 	m.dirEntryUnsynced = true
 	if err := m.syncDirEntry(); err != nil && !errors.Is(err, vfs.ErrExhausted) {

@@ -95,6 +95,10 @@ type Writer struct {
 		// filled records how much of each earlier segment this Writer has written, so that a recycled file is not
 		// zero-filled again.
 		filled map[uint64]int64
+		// sizes records the size with which each live segment of this Writer began.
+		sizes map[uint64]int64
+		// prepared describes the segment created in advance, if ahead is 1.
+		prepared SegmentFile
 	}
 }
 
@@ -116,6 +120,7 @@ type segment struct {
 func NewWriter(o WriterOptions, at Position, live, idle []uint64) *Writer {
 	w := &Writer{o: o, at: at, synced: at.Sequence, createSem: make(chan struct{}, 1)}
 	w.free.filled = map[uint64]int64{}
+	w.free.sizes = map[uint64]int64{}
 	w.free.preallocLimit = o.SegmentBytes
 	w.free.live = append(w.free.live, live...)
 	w.free.idle = append(w.free.idle, idle...)
@@ -220,6 +225,7 @@ func (w *Writer) abandonSegment(s *segment, err error) error {
 func (w *Writer) switchTo(s *segment, at Position) {
 	w.free.Lock()
 	w.free.live = append(w.free.live, s.number)
+	w.free.sizes[s.number] = max(s.size, at.End)
 	w.free.filled[w.number] = max(w.filled, w.off)
 	w.free.Unlock()
 
@@ -276,6 +282,7 @@ func (w *Writer) setPreparedSegment(s *segment) {
 	w.free.ahead = 0
 	if s != nil {
 		w.free.ahead = 1
+		w.free.prepared = SegmentFile{s.number, max(s.size, headBytes)}
 	}
 	w.free.Unlock()
 }
@@ -525,6 +532,7 @@ func (w *Writer) ReleaseSegmentsBefore(number uint64) {
 	w.free.Lock()
 	for len(w.free.live) > 0 && w.free.live[0] < number {
 		w.free.idle = append(w.free.idle, w.free.live[0])
+		delete(w.free.sizes, w.free.live[0])
 		w.free.live = w.free.live[1:]
 	}
 	if n := len(w.free.live) + w.free.ahead + len(w.free.idle) - w.o.Segments; n > 0 {

@@ -1,0 +1,90 @@
+package manifest
+
+import (
+	"errors"
+	"io/fs"
+	"path"
+
+	"example.com/kvstore/lsm/internal/base"
+)
+
+// A FileCondition says how the file that has the manifest's name relates to an open Manifest.
+type FileCondition int
+
+const (
+	// Intact means that the file has all edits.
+	Intact FileCondition = iota
+	// Missing means that there is no such file.
+	Missing
+	// Garbled means that the file does not decode.
+	Garbled
+	// Older means that the file lacks the latest edits, because it was truncated or replaced by an earlier copy.
+	Older
+	// Foreign means that the file belongs to another directory, or has edits that this Manifest did not write.
+	Foreign
+)
+
+// MayBeLost reports whether the file seems to be missing or too short, which Examine can confirm. It is safe to call
+// concurrently with any method.
+func (m *Manifest) MayBeLost() (bool, error) {
+	if m.truncated.Load() {
+		return true, nil
+	}
+	minBytes := m.minBytes.Load()
+	info, err := m.fs.Stat(path.Join(m.dir, base.ManifestName))
+	if errors.Is(err, fs.ErrNotExist) {
+		return true, nil
+	}
+	return err == nil && info.Size < minBytes, err
+}
+
+// Examine reads the file and compares it with m. It goes by content, because overlay and network file systems may
+// change a file's inode number.
+func (m *Manifest) Examine() (FileCondition, error) {
+	f, err := m.fs.Open(path.Join(m.dir, base.ManifestName))
+	if errors.Is(err, fs.ErrNotExist) {
+		return Missing, nil
+	}
+	if err != nil {
+		return Intact, err
+	}
+	defer f.Close()
+	found, at, _, err := readManifest(f)
+	switch {
+	case errors.Is(err, base.ErrCorrupt):
+		return Garbled, nil
+	case errors.Is(err, base.ErrIncompatible):
+		return Foreign, nil
+	case err != nil:
+		return Intact, err
+	case found.Directory != m.builder.Directory:
+		return Foreign, nil
+	case at == m.at:
+		m.truncated.Store(false)
+		return Intact, nil
+	case at.generation < m.at.generation, at.generation == m.at.generation && at.end < m.at.end:
+		return Older, nil
+	}
+	return Foreign, nil
+}
+
+// Restore replaces the file by one with the current state.
+func (m *Manifest) Restore() error {
+	if m.err != nil {
+		return m.err
+	}
+	return m.rewrite()
+}
+
+// noteIfTruncated must be called before an edit is appended, which would hide a truncation by extending the file.
+func (m *Manifest) noteIfTruncated() {
+	if size, err := m.f.Size(); err == nil && size < m.minBytes.Load() {
+		m.truncated.Store(true)
+	}
+}
+
+// advanceTo records where the next frame goes.
+func (m *Manifest) advanceTo(at framePosition) {
+	m.at = at
+	m.minBytes.Store(at.end - SyncMarkerBytes) // The last marker may be missing.
+}

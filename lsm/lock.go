@@ -1,0 +1,26 @@
+package lsm
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"path"
+
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/vfs"
+)
+
+// lockDirectory takes the lock file of dir. Where possible it also locks the directory itself, because anyone who
+// deletes the lock file can create and lock a new one.
+func lockDirectory(fsys vfs.FS, dir string) (io.Closer, error) {
+	lock, err := fsys.Lock(path.Join(dir, base.LockName))
+	if err != nil {
+		return nil, fmt.Errorf("lsm: locking %s: %w", dir, err)
+	}
+	if l, ok := lock.(interface{ LockDir() error }); ok {
+		if err := l.LockDir(); err != nil {
+			return nil, errors.Join(fmt.Errorf("lsm: locking %s: %w", dir, err), lock.Close())
+		}
+	}
+	return lock, nil
+}

@@ -1,0 +1,325 @@
+package lsm
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/internal/manifest"
+	"example.com/kvstore/lsm/internal/wal"
+)
+
+// Another program, such as a job that cleans up "*.log", may delete or truncate the WAL or the manifest. Writes to the
+// open descriptors still succeed, but the next Open would find nothing. All that these files hold is also in memory, so
+// the tree saves it again: it rewrites the manifest, and flushes the memtables so that the WAL starts in a new segment.
+//
+// The files are checked periodically and in Close, but never during a commit, because a network volume can block.
+// Only a missing name or missing bytes count. An error proves nothing.
+
+// fileCheckInterval is how often the WAL and the manifest are checked. The extra nanoseconds keep it from firing
+// together with another timer, which would make simulation tests nondeterministic.
+const fileCheckInterval = 5*time.Second + 71*time.Nanosecond
+
+var (
+	errDirMissing = errors.New("the directory is missing; is its volume mounted?")
+	errDirForeign = errors.New("the directory was emptied or replaced, or another process writes to it")
+)
+
+// A fileGuard notices that a tree's WAL or manifest is lost, and saves their data again.
+type fileGuard struct {
+	t *Tree
+	// unsaved is the error for writers while the data of a lost file could not be saved, or nil.
+	unsaved  atomic.Pointer[diskFaultError]
+	lastLoss atomic.Pointer[fileLoss]
+
+	// lock is a channel used as a mutex. It is held during a check, and guards the remaining fields.
+	lock   chan struct{}
+	sizes  map[uint64]int64 // size of each segment at the last check
+	groups uint64           // number of commit groups at the last check
+	// newLock is the lock on the file that has replaced a deleted lock file, or nil.
+	newLock  io.Closer
+	closed   bool
+	closeErr error
+}
+
+// A fileLoss is a lost file, with the time since Open at which the loss was noticed.
+type fileLoss struct {
+	err error
+	at  time.Duration
+}
+
+// run checks the files until the tree closes or fails.
+func (g *fileGuard) run() {
+	t := g.t
+	defer t.workers.Done()
+	timer := time.NewTimer(fileCheckInterval)
+	defer timer.Stop()
+	for {
+		select {
+		case <-timer.C:
+		case <-t.failed:
+			return
+		case <-t.stopping:
+			return
+		}
+		g.lock <- struct{}{}
+		if !g.closed {
+			_ = g.check() // Writers get the error.
+			g.restoreLockFile()
+		}
+		<-g.lock
+		timer.Reset(fileCheckInterval)
+	}
+}
+
+// checkBeforeClose makes the last check, while the tree can still flush. It returns an error if data is lost.
+func (g *fileGuard) checkBeforeClose() error {
+	g.lock <- struct{}{}
+	defer func() { <-g.lock }()
+	if g.closed {
+		return g.closeErr
+	}
+	g.closed = true
+	// A missing directory may have been moved together with its files, or deleted on purpose.
+	if err := g.check(); err != nil && !errors.Is(err, errDirMissing) {
+		g.closeErr = fmt.Errorf("lsm: closing without all data on disk: %w", err)
+	}
+	return g.closeErr
+}
+
+// check saves the data of any lost file. If that fails, it returns the error, and has writes refused until a later check
+// succeeds.
+func (g *fileGuard) check() error {
+	t := g.t
+	if t.failure() != nil {
+		return nil
+	}
+	segment, segmentErr := g.findLostSegment()
+	manifestSuspect, manifestErr := t.manifest.MayBeLost()
+	var err error
+	if segment != nil || manifestSuspect {
+		err = g.saveIfLost(segment)
+	} else if segmentErr != nil || manifestErr != nil {
+		err = errUnproven
+	}
+	switch {
+	case err == nil:
+		g.unsaved.Store(nil)
+	case err == errUnproven:
+		if unsaved := g.unsaved.Load(); unsaved != nil {
+			return unsaved.cause
+		}
+		return nil
+	case errors.Is(err, errDirForeign):
+		t.fail(err)
+		return nil // Close reports the failure.
+	default:
+		t.faults.record(t.o.Logger, "repair of the directory", err)
+		// Keep only the text, so that this refusal is not taken for a lack of space, which lets deletes pass.
+		g.unsaved.Store(&diskFaultError{base.Unwritable(errors.New(err.Error()))})
+		t.queue.Signal()
+	}
+	return err
+}
+
+// errUnproven means that an error has kept a check from showing whether a file is lost.
+var errUnproven = errors.New("lsm: the files could not be checked")
+
+// writeError returns an error while new writes would be lost too.
+func (g *fileGuard) writeError() error {
+	if err := g.unsaved.Load(); err != nil && !g.t.closing.Load() {
+		return err
+	}
+	return nil
+}
+
+// A lostSegment is a WAL segment whose file seems to be missing or truncated.
+type lostSegment struct {
+	number uint64
+	err    error
+}
+
+// findLostSegment returns a segment that is lost, or else any error that kept one from being checked.
+func (g *fileGuard) findLostSegment() (_ *lostSegment, unchecked error) {
+	t := g.t
+	groups := t.stats.groups.Load()
+	sizes := map[uint64]int64{}
+	for _, s := range t.log.SegmentFiles() {
+		s.MinBytes = max(s.MinBytes, g.sizes[s.Number])
+		size, err := t.log.CheckSegmentFile(s, groups != g.groups)
+		sizes[s.Number] = max(size, s.MinBytes)
+		switch {
+		case err == nil || !g.isSegmentNeeded(s.Number):
+		case errors.Is(err, fs.ErrNotExist), errors.Is(err, base.ErrTruncated):
+			return &lostSegment{s.Number, err}, nil
+		default:
+			unchecked = err
+		}
+	}
+	g.sizes = sizes
+	if unchecked == nil {
+		g.groups = groups
+	}
+	return nil, unchecked
+}
+
+// isSegmentNeeded reports whether a segment is still in use. A flush may have released it during its check.
+func (g *fileGuard) isSegmentNeeded(number uint64) bool {
+	inUse := slices.ContainsFunc(g.t.log.SegmentFiles(), func(s wal.SegmentFile) bool { return s.Number == number })
+	return inUse && number >= g.t.manifest.State().LogFrom
+}
+
+// saveIfLost confirms that the manifest or the segment, which may be nil, is lost, and saves its data.
+func (g *fileGuard) saveIfLost(segment *lostSegment) error {
+	t := g.t
+	names, err := g.restoreManifestIfLost()
+	if err != nil || segment == nil {
+		return err
+	}
+	loss := segment.err
+	if errors.Is(loss, fs.ErrNotExist) {
+		name := base.LogName(segment.number)
+		if slices.Contains(names, name) {
+			return errUnproven
+		}
+		loss = fmt.Errorf("%s was deleted", path.Join(t.dir, name))
+	}
+	g.reportLoss(loss)
+	// The segment that was prepared in advance may be lost too.
+	_, err = t.log.StopRecyclingOldSegments()
+	if err == nil {
+		err = t.flushAll(&rotationRequest{force: true})
+	}
+	if err != nil {
+		return fmt.Errorf("%v, and its data cannot be saved yet: %w", loss, err)
+	}
+	return nil
+}
+
+// restoreManifestIfLost checks that the directory is still the tree's, and rewrites the manifest if it is lost. It
+// returns the names in the directory.
+func (g *fileGuard) restoreManifestIfLost() (names []string, err error) {
+	t := g.t
+	t.editLock <- struct{}{}
+	defer func() { <-t.editLock }()
+	segments := t.log.SegmentFiles()
+	names, err = t.o.FS.List(t.dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("%s: %w", t.dir, errDirMissing)
+	}
+	if err != nil || t.manifest.Err() != nil {
+		return nil, errUnproven
+	}
+	condition, err := t.manifest.Examine()
+	switch {
+	case err != nil, condition == manifest.Missing && slices.Contains(names, base.ManifestName):
+		return nil, errUnproven
+	case !isOwnDirectory(condition, surveyFiles(names, t.manifest.State(), segments, t.nextFile.Load())):
+		return nil, fmt.Errorf("%s: %w", t.dir, errDirForeign)
+	case condition == manifest.Intact:
+		return names, nil
+	}
+	loss := fmt.Errorf("%s was deleted or truncated", path.Join(t.dir, base.ManifestName))
+	g.reportLoss(loss)
+	if err := t.writeManifest(t.manifest.Restore); err != nil {
+		return nil, fmt.Errorf("%v, and cannot be written again yet: %w", loss, err)
+	}
+	return names, nil
+}
+
+func (g *fileGuard) reportLoss(loss error) {
+	g.lastLoss.Store(&fileLoss{loss, g.t.timeSinceOpen()})
+	if g.unsaved.Load() == nil {
+		g.t.o.Logger.Error("lsm: another program has deleted or truncated a data file; saving its data again from memory. "+
+			"Keep clean-up jobs and log rotation out of this directory, because its *.log files are data", "error", loss)
+	}
+}
+
+// A fileSurvey compares the tables and WAL segments in a directory with those of a tree.
+type fileSurvey struct {
+	own           int // tables and segments of the tree that are there
+	missingTables int
+	unknown       int // tables and segments with numbers that the tree has not assigned
+}
+
+func surveyFiles(names []string, state *manifest.State, segments []wal.SegmentFile, nextFile uint64) (s fileSurvey) {
+	present := map[uint64]bool{}
+	for _, name := range names {
+		n, ok := base.ParseTableName(name)
+		if !ok {
+			n, ok = base.ParseLogName(name)
+		}
+		if !ok {
+			continue
+		}
+		present[n] = true
+		if n >= nextFile {
+			s.unknown++
+		}
+	}
+	for i := range state.Tables {
+		switch table := &state.Tables[i]; {
+		case table.Cold:
+		case present[table.ID]:
+			s.own++
+		default:
+			s.missingTables++
+		}
+	}
+	for _, segment := range segments {
+		if present[segment.Number] {
+			s.own++
+		}
+	}
+	return s
+}
+
+// isOwnDirectory reports whether a tree may write to the directory that has its path. Otherwise it could ruin another
+// tree or a restored copy, or fill an empty mount point.
+func isOwnDirectory(condition manifest.FileCondition, s fileSurvey) bool {
+	switch {
+	case condition == manifest.Foreign, s.unknown > 0:
+		return false
+	case condition == manifest.Intact:
+		return true
+	case condition == manifest.Older:
+		return s.missingTables == 0
+	case condition == manifest.Garbled:
+		return s.own > 0 || s.missingTables == 0
+	}
+	return s.own > 0
+}
+
+// restoreLockFile locks a new lock file if the old one was deleted. The lock on the directory does not keep out
+// earlier releases, or other hosts on a network volume.
+func (g *fileGuard) restoreLockFile() {
+	t := g.t
+	if t.failure() != nil || g.unsaved.Load() != nil {
+		return
+	}
+	name := path.Join(t.dir, base.LockName)
+	if _, err := t.o.FS.Stat(name); !errors.Is(err, fs.ErrNotExist) {
+		return
+	}
+	lock, err := t.o.FS.Lock(name)
+	if err != nil {
+		return // The next check tries again.
+	}
+	t.o.Logger.Warn("lsm: another program has deleted the lock file, which is never stale; it was created again", "file", name)
+	_ = g.unlock() // That file is gone.
+	g.newLock = lock
+}
+
+// unlock releases the lock that restoreLockFile has taken, if any.
+func (g *fileGuard) unlock() error {
+	if g.newLock == nil {
+		return nil
+	}
+	return g.newLock.Close()
+}
