@@ -68,6 +68,8 @@ type replicaComparison struct {
 	incomplete ring.Set
 	// salvage is set if partitions that have lost data are compared too, using whatever records are still readable.
 	salvage bool
+	// withoutUnreadable is set if the records of unreadable tables are left out too.
+	withoutUnreadable bool
 	// routine is set for periodic, low-priority anti-entropy.
 	routine bool
 	// maxScanBytes limits the keys and values in one scan, unless it is zero. scannedBytes is the total of all scans.
@@ -199,6 +201,11 @@ func (c *replicaComparison) scanLocalRecords(horizon vclock.Dot) iter.Seq2[lsm.R
 	if !c.salvage {
 		read = engine.ScanAbove
 		skipped = skipped.Union(c.incomplete)
+	}
+	if c.withoutUnreadable {
+		read = func(lo, hi uint64, _ vclock.Dot) iter.Seq2[lsm.Record, error] {
+			return c.repair.store.Disk.SalvageReadable(lo, hi)
+		}
 	}
 	return func(yield func(lsm.Record, error) bool) {
 		// Use one engine scan for each run of consecutive partitions.
@@ -334,6 +341,9 @@ func (c *replicaComparison) readRecordsAtToken(token uint64) (own []replica.KeyR
 	if c.salvage {
 		scan = c.repair.store.Engine().Salvage
 	}
+	if c.withoutUnreadable {
+		scan = c.repair.store.Disk.SalvageReadable
+	}
 	for rec, err := range scan(token, token) {
 		if err != nil {
 			return nil, errs.FromEngine(err)
@@ -396,6 +406,9 @@ func (c *replicaComparison) isLostLocally(r replica.KeyRecord) bool {
 // reportLostRecords logs and counts the received records that this node had silently lost. Anti-entropy restores
 // them like any other difference. No full recovery starts, because nothing suggests that more data was lost.
 func (c *replicaComparison) reportLostRecords(received []replica.KeyRecord) {
+	if c.withoutUnreadable {
+		return
+	}
 	records := 0
 	for _, r := range received {
 		if c.isLostLocally(r) {

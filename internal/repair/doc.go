@@ -8,6 +8,7 @@
 //	verify     daily anti-entropy compares all records, however old    verify.go
 //	round      all owners agree on which tombstones may be purged      round*.go
 //	recovery   an owner that lost data gets it back                    recovery.go, recovery_fetch.go
+//	replace    an owner fetches the data of a table it cannot read     unreadable.go
 //	batch      an owner stores the hints and repairs that it receives  batch.go
 //
 // The package uses these terms:

@@ -54,6 +54,8 @@ const (
 	recoverFromIntact
 	// recoverFromDamaged recovers lost data from an owner that has lost data too.
 	recoverFromDamaged
+	// replaceUnreadable fetches the records that this node would lack without its unreadable tables. It sends nothing.
+	replaceUnreadable
 )
 
 // An ExchangeChunk specifies the data that one anti-entropy exchange compares. Its token range starts at From, and
@@ -141,6 +143,9 @@ func (r *Repair) RunAntiEntropyExchange(ctx context.Context, peerUID uint64, chu
 		x.cutoff = beforeGCCutoff
 	case afterRecovery, recoverFromIntact, recoverFromDamaged:
 		x.cutoff = recoveryCutoff
+	case replaceUnreadable:
+		x.cutoff = recoveryCutoff
+		x.withoutUnreadable = true
 	}
 	if x.peer == nil || x.peer.OffLimits {
 		return ExchangeResult{}, errs.Down

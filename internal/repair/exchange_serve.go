@@ -51,6 +51,9 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 		return nil, errs.Stale
 	case o.Patient && r.needsCrossDataCentreRepair(v, o.From):
 		return nil, errs.Overloaded
+	case o.Cut == recoveryCutoff && !o.Above && !o.Rest && r.store.Disk.HasUnreadableTable(o.Lo, o.Hi):
+		// The peer may give up its own copy once this node has supplied the range, and this node might do the same.
+		return nil, errs.NotReady
 	}
 	reserved := r.sessions.reserveSlot(deadline.Add(-r.life.MaxRequest / 2))
 	if !reserved {

@@ -59,7 +59,7 @@ func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (d
 	}
 	pause, err := x.receiveRecords(m.Records, done)
 	switch {
-	case err != nil, x.purpose == recoverFromDamaged, x.purpose == fetchDeletes:
+	case err != nil, x.purpose == recoverFromDamaged, x.purpose == fetchDeletes, x.purpose == replaceUnreadable:
 	case x.purpose == recoverFromIntact:
 		err = x.deleteValuesPurgedByPeer(m.Wanted)
 	default:

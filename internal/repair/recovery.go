@@ -32,9 +32,13 @@ const (
 	maxWarningInterval = time.Hour
 )
 
-// errNoIntactOwner means that a recovery cannot succeed without the operator.
-var errNoIntactOwner = wording.Errorf("no owner has all of them; stop all members, " +
+var errMergeDirectories = wording.Errorf("no owner has all of them; stop all members, " +
 	"and make one node of their directories with {Restore|'kvctl restore'}")
+
+// A noIntactOwnerError means that a recovery cannot succeed without the operator. It wraps the advice.
+type noIntactOwnerError struct{ error }
+
+func (e noIntactOwnerError) Unwrap() error { return e.error }
 
 // recoveryLoop restores this node's data from the other owners whenever some of it is lost.
 func (r *Repair) recoveryLoop() {
@@ -62,21 +66,28 @@ type warningBackoff struct {
 	interval time.Duration
 }
 
+// allowsWarning reports whether a warning is due. If so, it postpones the next one.
+func (b *warningBackoff) allowsWarning() bool {
+	if run.Now().Before(b.next) {
+		return false
+	}
+	b.interval = min(max(2*b.interval, minWarningInterval), maxWarningInterval)
+	b.next = run.Now().Add(b.interval)
+	return true
+}
+
 // warnOfFailedRecovery logs why an attempt to recover has failed, unless it has done so recently. While an owner is
 // down, each retry fails once for every group of partitions, which would flood the log.
 func (r *Repair) warnOfFailedRecovery(message string, partitions int, err error) {
 	backoff := &r.recoveryWarnings
-	if errors.Is(err, errNoIntactOwner) {
+	if _, ok := errors.AsType[noIntactOwnerError](err); ok {
 		// Rate-limit this warning separately. It needs an operator, so warnings about temporary failures must not
 		// suppress it.
 		backoff = &r.noIntactOwnerWarnings
 	}
-	if r.life.Stopped() || run.Now().Before(backoff.next) {
-		return
+	if !r.life.Stopped() && backoff.allowsWarning() {
+		r.life.Logger.Warn(message, "partitions", partitions, "err", err)
 	}
-	backoff.interval = min(max(2*backoff.interval, minWarningInterval), maxWarningInterval)
-	backoff.next = run.Now().Add(backoff.interval)
-	r.life.Logger.Warn(message, "partitions", partitions, "err", err)
 }
 
 // recoverLostData recovers as much lost data as is possible now. It returns the delay before the next try, or 0 if
@@ -218,7 +229,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	case intact == nil && !h.expelled:
 		g.Partitions = h.onlyUnsynced
 		if g.Partitions.Len() == 0 {
-			return errNoIntactOwner
+			return noIntactOwnerError{cmp.Or(r.store.Damage.AdviceToRestoreBackup(errMergeDirectories), errMergeDirectories)}
 		}
 	}
 	// Fetch from the damaged owners first. They may send values that were deleted long ago, which the later

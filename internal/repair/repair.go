@@ -86,6 +86,7 @@ func (r *Repair) Start() {
 	r.life.Go(r.verifyLoop)
 	r.life.Go(r.roundLoop)
 	r.life.Go(r.recoveryLoop)
+	r.life.Go(r.replacementLoop)
 }
 
 // TimeSinceFallingBehind returns how long this node has been behind the other owners, because it has lost data or is

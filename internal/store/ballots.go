@@ -126,7 +126,7 @@ func (b *PaxosPromises) makePromiseDurableLocked(ctx context.Context, ballot uin
 		if errors.Is(err, errs.Uncertain) {
 			// Only this metadata write has an unknown outcome. The client's write has not begun, so report a
 			// definite failure.
-			return fmt.Errorf("%w: the log failed; check the disk and reopen the node (%s)", errs.ReadOnly, errs.RootCause(err))
+			return fmt.Errorf("%w: the log has failed: %s", errs.ReadOnly, errs.RootCause(err))
 		}
 		if err != nil {
 			return err

@@ -10,6 +10,7 @@
 //	PaxosPromises              the Paxos acceptor's state across restarts         ballots.go
 //	ExpiryWatermark            the time up to which TTLs have expired             watermark.go
 //	DataLossTracker            data that may be missing locally                   damage.go, staledir.go
+//	DiskHealth                 disk errors, and tables that cannot be read        diskhealth.go
 //	PartitionMoves             gaining and dropping partitions                    moves.go
 //	                           test-only checks of tombstone GC and moves         horizons_checks.go, moves_checks.go
 //	HintEntry                  hints stored for other owners                      outbox.go

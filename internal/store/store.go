@@ -62,6 +62,7 @@ type Store struct {
 	Horizons  GCHorizons
 	Sums      PartitionChecksums
 	Damage    DataLossTracker
+	Disk      DiskHealth
 	Moves     PartitionMoves
 	Ballots   PaxosPromises
 	Watermark ExpiryWatermark
@@ -209,7 +210,11 @@ func (s *Store) openEngine() (err error) {
 		o.Random = s.Self.Rand(run.MixBits(wall)).Uint64
 	}
 	s.tree, err = lsm.Open(DataDir(s.cfg.Dir), o)
-	return err
+	if err != nil {
+		return err
+	}
+	s.Disk.watch(s)
+	return nil
 }
 
 // load reads the state saved by earlier runs.

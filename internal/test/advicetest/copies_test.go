@@ -11,6 +11,8 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -200,6 +202,26 @@ func restoreFromTwoBackups(w *world) {
 }
 
 var copyRows = []row{
+	{
+		name: "the tables of a single node are set aside",
+		cause: func(w *world) {
+			w.form(0)
+			w.moment = time.Now().Add(-time.Second)
+			w.NoError(w.db().Backup(w.ctx, "/backup"))
+			w.copyDir(w.Node(0).Disk(), "/backup", w.Node(5).Disk(), "/backup")
+			sim.Flush(w.Cluster, 0)
+			sim.CorruptFile(w.Cluster, 0, sim.TableFilePaths(w.Cluster, 0)[0])
+			_ = probe.Scrub(w.db()) // The nodes report the damage.
+		},
+		says: []string{"keep any files *.damaged", "tables were set aside"},
+		remedy: func(w *world) {
+			w.lose(0)
+			w.mayLose(w.moment, time.Now())
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/backup"))
+			w.settings[5].Seeds = nil
+			w.start(5)
+		},
+	},
 	{
 		name:  "a restore is interrupted",
 		cause: interruptRestore,

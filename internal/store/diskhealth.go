@@ -1,0 +1,96 @@
+package store
+
+import (
+	"fmt"
+	"iter"
+	"math"
+	"slices"
+
+	"example.com/kvstore/internal/base/diskhealth"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/ring"
+)
+
+// DiskHealth reports the engine's disk errors, and lets package repair replace the tables that cannot be read. The
+// engine keeps such a table until GiveUp is called (rule: unreadable-kept).
+type DiskHealth struct {
+	store  *Store
+	engine diskWatch
+	failed run.Signal
+}
+
+// A diskWatch is the result of diskhealth.Watch.
+type diskWatch interface {
+	Report() diskhealth.Report
+	SalvageReadable(lo, hi uint64) iter.Seq2[lsm.Record, error]
+	GiveUp(diskhealth.Table) error
+}
+
+// An UnreadableTable is a live table that has had an I/O error, and has not been read successfully since.
+type UnreadableTable = diskhealth.Table
+
+// watch must be called as soon as the engine is open.
+func (d *DiskHealth) watch(s *Store) {
+	d.store = s
+	d.failed = run.NewSignal()
+	d.engine = diskhealth.Watch(s.tree, d.failed.Set).(diskWatch)
+}
+
+// Report returns the state of the node's disks. It does no I/O.
+func (d *DiskHealth) Report() diskhealth.Report { return d.engine.Report() }
+
+// RereadFailed returns the channel that is signalled whenever an unreadable table has failed again. It supports only
+// one receiver.
+func (d *DiskHealth) RereadFailed() <-chan struct{} { return d.failed }
+
+// HasUnreadableTable reports whether an unreadable table overlaps the tokens from lo to hi.
+func (d *DiskHealth) HasUnreadableTable(lo, hi uint64) bool {
+	return slices.ContainsFunc(d.Report().Unreadable, func(t UnreadableTable) bool { return t.Lo <= hi && lo <= t.Hi })
+}
+
+// SalvageReadable scans what is left without the damaged and the unreadable tables. It may yield values that were
+// overwritten or deleted, so its records must not leave this node.
+func (d *DiskHealth) SalvageReadable(lo, hi uint64) iter.Seq2[lsm.Record, error] {
+	return d.engine.SalvageReadable(lo, hi)
+}
+
+// OwnedPartitionsIn returns the partitions of this node for which the table may have data.
+func (d *DiskHealth) OwnedPartitionsIn(t UnreadableTable) ring.Set {
+	place := d.store.Place()
+	return place.Owned.Intersect(partitionsInRanges(place, []lsm.Range{{Lo: t.Lo, Hi: t.Hi}}))
+}
+
+// GiveUp quarantines a table that is still unreadable, which starts a recovery from data loss. Call it only once the
+// other owners have supplied the table's data.
+func (d *DiskHealth) GiveUp(t UnreadableTable) error {
+	if err := d.store.Horizons.SyncToDisk(d.OwnedPartitionsIn(t)); err != nil {
+		return err
+	}
+	return errs.FromEngine(d.engine.GiveUp(t))
+}
+
+// AdviceToRestoreBackup returns the advice for lost data that no owner has, if this node is alone or has lost tables.
+// Otherwise it returns nil. mergeDirectories is the advice for saving what the owners have left.
+func (d *DataLossTracker) AdviceToRestoreBackup(mergeDirectories error) error {
+	// Only for a table does the engine know the highest lost timestamp.
+	isTable := func(r lsm.Range) bool { return r.MaxDot.Stamp != math.MaxUint64 }
+	alone := len(d.store.Place().Members) == 1
+	var cause string
+	switch {
+	case slices.ContainsFunc(d.store.tree.Damaged(), isTable):
+		cause = "tables were set aside (releases up to 0.8.0 did that to sound ones too, while their volume was away)"
+	case alone:
+		cause = "a part of the write-ahead log is gone"
+	default:
+		return nil
+	}
+	advice := fmt.Errorf("%s, and no other copy is intact; keep any files *.damaged in the data and cold directories, "+
+		"and restore a backup", cause)
+	if alone {
+		return advice
+	}
+	return wording.Errorf("%w; without a backup: %w", advice, mergeDirectories)
+}
