@@ -92,7 +92,7 @@ func (l *faultLog) current() error {
 func pauseWritesOnDiskFault(t *Tree, err error) {
 	switch {
 	case err != nil && isDiskFault(err):
-		t.lastShortage.Store(&err)
+		t.lastShortage.Store(new(err)) // Taking the address of err would make every commit allocate.
 		t.logBlocked.Store(true)
 		t.commitRetry.Reset(retryAfter)
 	case t.logBlocked.Load():

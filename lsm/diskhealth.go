@@ -20,10 +20,9 @@ type diskWatch struct{ t *Tree }
 // Report returns the state of the tree's disks. It does no I/O.
 func (w diskWatch) Report() diskhealth.Report {
 	r := diskhealth.Report{
-		Unreadable:  w.t.unreadable.list(),
-		ColdDirAway: w.t.coldState.unreachable.Load(),
-		Failure:     w.t.failure(),
-		Retrying:    w.t.faults.current(),
+		Unreadable: w.t.unreadable.list(),
+		Failure:    w.t.failure(),
+		Retrying:   w.t.faults.current(),
 	}
 	if loss := w.t.files.lastLoss.Load(); loss != nil {
 		r.LostFile = loss.err

@@ -21,7 +21,7 @@ import (
 //	S2   a sync fails                     TestFailedSync (x), TestEditOnlyInPageCache, TestFailedFirstGroup, the ordeals (x)
 //	S3   full disk                        TestQuota (x), TestNoSpace, TestReserve, TestOpenWithoutRoom, TestColdFull, TestSmallVolume (a real one); manifest: TestFullVolume
 //	S4   bit rot                          TestEveryBit (x), TestRestoreRefuses (x), TestManyFlips, TestBitRot, TestScrub; table, manifest: TestEveryBit... (x)
-//	     a read fails                     TestUnreadable
+//	     a read fails                     TestUnreadable, TestUnreadableTableIsKept, TestPassingDiskFault
 //	S5   misdirected, lost, stale writes  TestMisplacedWrites (x), TestStale (x), TestSwappedBlocks, TestAstray
 //	S6   rename without directory sync    TestCrash (x); manifest: TestEveryCrashPoint (x)
 //	S7   crash in flush, compaction,

@@ -38,7 +38,8 @@ func TestSlowTablesAreSyncedSideBySide(t *testing.T) {
 	})
 }
 
-// TestOneOfTheSlowTablesFails requires that the tables before and behind it are given up too.
+// TestOneOfTheSlowTablesFails requires that the tables before and behind it are given up too, and that the
+// next attempt writes new ones.
 func TestOneOfTheSlowTablesFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var synced atomic.Int32
@@ -51,7 +52,9 @@ func TestOneOfTheSlowTablesFails(t *testing.T) {
 		})})
 		fill(t, tree, 0, 200)
 		require.ErrorIs(t, tree.Flush(), broken)
-		require.ErrorIs(t, tree.Close(), broken)
+		require.NoError(t, tree.Flush())
+		require.Len(t, filesOf(t, disk, "db", ".table"), defaultSlices)
+		require.NoError(t, tree.Close())
 		require.Empty(t, disk.Handles())
 	})
 }

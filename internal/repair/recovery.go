@@ -32,13 +32,19 @@ const (
 	maxWarningInterval = time.Hour
 )
 
-var errMergeDirectories = wording.Errorf("no owner has all of them; stop all members, " +
-	"and make one node of their directories with {Restore|'kvctl restore'}")
+// These errors mean that a recovery cannot succeed without the operator.
+var (
+	errNoIntactOwner = wording.Errorf("no owner has all of them; stop all members, " +
+		"and make one node of their directories with {Restore|'kvctl restore'}")
+	errOnlyCopyLost = errors.New("no other node has a copy, so only a backup can bring it back")
+)
 
-// A noIntactOwnerError means that a recovery cannot succeed without the operator. It wraps the advice.
-type noIntactOwnerError struct{ error }
-
-func (e noIntactOwnerError) Unwrap() error { return e.error }
+func noIntactOwnerError(owners int) error {
+	if owners == 1 {
+		return errOnlyCopyLost
+	}
+	return errNoIntactOwner
+}
 
 // recoveryLoop restores this node's data from the other owners whenever some of it is lost.
 func (r *Repair) recoveryLoop() {
@@ -80,7 +86,7 @@ func (b *warningBackoff) allowsWarning() bool {
 // down, each retry fails once for every group of partitions, which would flood the log.
 func (r *Repair) warnOfFailedRecovery(message string, partitions int, err error) {
 	backoff := &r.recoveryWarnings
-	if _, ok := errors.AsType[noIntactOwnerError](err); ok {
+	if errs.IsAny(err, errNoIntactOwner, errOnlyCopyLost) {
 		// Rate-limit this warning separately. It needs an operator, so warnings about temporary failures must not
 		// suppress it.
 		backoff = &r.noIntactOwnerWarnings
@@ -229,7 +235,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	case intact == nil && !h.expelled:
 		g.Partitions = h.onlyUnsynced
 		if g.Partitions.Len() == 0 {
-			return noIntactOwnerError{cmp.Or(r.store.Damage.AdviceToRestoreBackup(errMergeDirectories), errMergeDirectories)}
+			return r.store.Damage.WithAdviceAboutTables(noIntactOwnerError(len(g.Owners)))
 		}
 	}
 	// Fetch from the damaged owners first. They may send values that were deleted long ago, which the later

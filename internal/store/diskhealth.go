@@ -1,7 +1,6 @@
 package store
 
 import (
-	"fmt"
 	"iter"
 	"math"
 	"slices"
@@ -72,25 +71,14 @@ func (d *DiskHealth) GiveUp(t UnreadableTable) error {
 	return errs.FromEngine(d.engine.GiveUp(t))
 }
 
-// AdviceToRestoreBackup returns the advice for lost data that no owner has, if this node is alone or has lost tables.
-// Otherwise it returns nil. mergeDirectories is the advice for saving what the owners have left.
-func (d *DataLossTracker) AdviceToRestoreBackup(mergeDirectories error) error {
+// WithAdviceAboutTables extends the advice for data that no owner has, if this node has quarantined tables. It returns
+// nil for nil.
+func (d *DataLossTracker) WithAdviceAboutTables(advice error) error {
 	// Only for a table does the engine know the highest lost timestamp.
 	isTable := func(r lsm.Range) bool { return r.MaxDot.Stamp != math.MaxUint64 }
-	alone := len(d.store.Place().Members) == 1
-	var cause string
-	switch {
-	case slices.ContainsFunc(d.store.tree.Damaged(), isTable):
-		cause = "tables were set aside (releases up to 0.8.0 did that to sound ones too, while their volume was away)"
-	case alone:
-		cause = "a part of the write-ahead log is gone"
-	default:
-		return nil
-	}
-	advice := fmt.Errorf("%s, and no other copy is intact; keep any files *.damaged in the data and cold directories, "+
-		"and restore a backup", cause)
-	if alone {
+	if advice == nil || !slices.ContainsFunc(d.store.tree.Damaged(), isTable) {
 		return advice
 	}
-	return wording.Errorf("%w; without a backup: %w", advice, mergeDirectories)
+	return wording.Errorf("tables were set aside, which releases up to 0.8.0 also did to sound ones while their volume was away; "+
+		"keep the files *.damaged in the data and cold directories, and restore a backup if there is one. Until then, %w", advice)
 }

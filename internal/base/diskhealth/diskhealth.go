@@ -27,8 +27,6 @@ type Table struct {
 // A Report describes the state of a tree's disks.
 type Report struct {
 	Unreadable []Table
-	// ColdDirAway is set while the cold directory holds tables but cannot be listed.
-	ColdDirAway bool
 	// Failure is the error that has ended all writing until the tree is reopened, or nil.
 	Failure error
 	// Retrying is the disk error of an operation that is being retried, or nil.

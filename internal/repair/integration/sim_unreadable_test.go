@@ -99,6 +99,22 @@ func requireStoredKeys(c *kvtest.Cluster, node int, level kvstore.Consistency) {
 	}
 }
 
+func requireScansAndUpdates(c *kvtest.Cluster) {
+	c.T.Helper()
+	for _, n := range c.Nodes() {
+		keys := 0
+		for _, err := range n.DB().Scan(ctx) {
+			require.NoError(c.T, err)
+			keys++
+		}
+		require.Equal(c.T, storedKeys-storedKeys/10, keys)
+		for i := 1; i < 10; i++ {
+			_, err := n.DB().Update(ctx, fmt.Sprint("k", 10*n.Index+i), func(it kvstore.Item) ([]byte, error) { return it.Value, nil })
+			require.NoError(c.T, err)
+		}
+	}
+}
+
 // meetReadErrors has a node read all of its tables.
 func meetReadErrors(c *kvtest.Cluster, node int) {
 	c.T.Helper()
@@ -139,6 +155,7 @@ func TestSimVolumeAway(t *testing.T) {
 					}
 					if len(outage.at) < outage.nodes {
 						requireStoredKeys(c, outage.at[0], kvstore.Quorum)
+						requireScansAndUpdates(c)
 					}
 					time.Sleep(outage.lasts)
 					reads.end()

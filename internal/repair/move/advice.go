@@ -44,7 +44,7 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 	}
 	advice := s.forcedRecoveryAdvice()
 	if mayPoll {
-		advice = cmp.Or(m.dataLossAdvice(ctx, s), advice)
+		advice = cmp.Or(m.store.Damage.WithAdviceAboutTables(m.dataLossAdvice(ctx, s)), advice)
 	}
 	switch {
 	case advice != nil:
@@ -171,18 +171,13 @@ func (m *Mover) dataLossAdvice(ctx context.Context, s *memberStatuses) error {
 	}
 	remedy := wording.Errorf("stop all members, make one node of their directories with {Restore|'kvctl restore --dir NEW DIR...'}, " +
 		"and add the others with empty directories")
-	cause := fmt.Sprintf("no owner has all of %d partitions, as when backups of different moments were put back", n)
-	if advice := m.store.Damage.AdviceToRestoreBackup(remedy); advice != nil {
-		cause = fmt.Sprintf("data of %d partitions is lost", n)
-		remedy = advice
-	}
 	switch {
 	case s.archiveMayLag:
 		remedy = wording.Errorf("%w; otherwise %w", errCheckArchive, remedy)
 	case s.archives:
 		remedy = wording.Errorf("%w; or else %w", errUseArchive, remedy)
 	}
-	return wording.Errorf("%s; %w", cause, remedy)
+	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; %w", n, remedy)
 }
 
 // requestDataLossReports asks all members in which partitions they have lost data, and returns a function that

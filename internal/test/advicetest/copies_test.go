@@ -12,7 +12,6 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/internal/test/nodetest/probe"
-	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -209,11 +208,17 @@ var copyRows = []row{
 			w.moment = time.Now().Add(-time.Second)
 			w.NoError(w.db().Backup(w.ctx, "/backup"))
 			w.copyDir(w.Node(0).Disk(), "/backup", w.Node(5).Disk(), "/backup")
-			sim.Flush(w.Cluster, 0)
-			sim.CorruptFile(w.Cluster, 0, sim.TableFilePaths(w.Cluster, 0)[0])
+			w.NoError(probe.Flush(w.db()))
+			names, err := w.Node(0).Disk().List("/node/data")
+			w.NoError(err)
+			for _, name := range names {
+				if strings.HasSuffix(name, ".table") {
+					w.NoError(w.Node(0).Disk().Corrupt("/node/data/"+name, 40, 1))
+				}
+			}
 			_ = probe.Scrub(w.db()) // The nodes report the damage.
 		},
-		says: []string{"keep any files *.damaged", "tables were set aside"},
+		says: []string{"keep the files *.damaged"},
 		remedy: func(w *world) {
 			w.lose(0)
 			w.mayLose(w.moment, time.Now())
