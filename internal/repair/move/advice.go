@@ -44,7 +44,7 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 	}
 	advice := s.forcedRecoveryAdvice()
 	if mayPoll {
-		advice = cmp.Or(m.dataLossAdvice(ctx, s), advice)
+		advice = cmp.Or(m.store.Damage.WithAdviceAboutTables(m.dataLossAdvice(ctx, s)), advice)
 	}
 	switch {
 	case advice != nil:

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -200,6 +201,32 @@ func restoreFromTwoBackups(w *world) {
 }
 
 var copyRows = []row{
+	{
+		name: "the tables of a single node are set aside",
+		cause: func(w *world) {
+			w.form(0)
+			w.moment = time.Now().Add(-time.Second)
+			w.NoError(w.db().Backup(w.ctx, "/backup"))
+			w.copyDir(w.Node(0).Disk(), "/backup", w.Node(5).Disk(), "/backup")
+			w.NoError(probe.Flush(w.db()))
+			names, err := w.Node(0).Disk().List("/node/data")
+			w.NoError(err)
+			for _, name := range names {
+				if strings.HasSuffix(name, ".table") {
+					w.NoError(w.Node(0).Disk().Corrupt("/node/data/"+name, 40, 1))
+				}
+			}
+			_ = probe.Scrub(w.db()) // The nodes report the damage.
+		},
+		says: []string{"keep the files *.damaged"},
+		remedy: func(w *world) {
+			w.lose(0)
+			w.mayLose(w.moment, time.Now())
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/backup"))
+			w.settings[5].Seeds = nil
+			w.start(5)
+		},
+	},
 	{
 		name:  "a restore is interrupted",
 		cause: interruptRestore,
