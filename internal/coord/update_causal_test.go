@@ -23,7 +23,7 @@ func TestVersionWithoutUnreadBallot(t *testing.T) {
 		want  vclock.Version
 	}{
 		"a read has found the ballot":      {ballot, whole, vclock.Version{Past: whole}},
-		"one owner has shown its value":    {ballot, read, vclock.Version{Past: withoutBallot, Own: ballot}},
+		"one owner has shown its value":    {ballot, read, vclock.Version{Past: read, Own: ballot}},
 		"a causal put has replaced it too": {put, read, vclock.Version{Past: withoutBallot}},
 	} {
 		set := vclock.Set{History: whole, Siblings: []vclock.Sibling{{Dot: test.value}}}
