@@ -23,7 +23,7 @@ var scannedSlices run.SlicePool[ScannedRecord]
 func FreePage(records []ScannedRecord) { scannedSlices.Put(records) }
 
 // mergePages merges the owners' records key by key, up to lastKey, or to the end if lastKey is nil. mismatches
-// lists the indexes of the records on which the owners disagree.
+// lists the indexes of the records on which the owners disagree, or which a ballot may undo.
 func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRecord, mismatches []int) {
 	// A new owner needs no read repair for writes up to the tombstone GC horizon. Every old owner has those writes,
 	// so they will arrive with the rest of the partition. Use the highest horizon that an old owner reports.
@@ -43,6 +43,7 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 		}
 	}
 	someOmitValues := slices.ContainsFunc(pages, func(p scanPage) bool { return p.omitsValues })
+	contested := s.contestedKeys(pages)
 	var r replica.Read
 	var joined replica.Record
 	records = scannedSlices.Get(len(pages[0].Records))[:0]
@@ -70,7 +71,7 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 				agreed = false
 			}
 		}
-		if !agreed || s.coord.store.Clock.ObserveRecord(rec) != nil {
+		if !agreed || contested.MayInclude(key, rec) || s.coord.store.Clock.ObserveRecord(rec) != nil {
 			mismatches = append(mismatches, len(records))
 		}
 		records = append(records, ScannedRecord{})
@@ -83,6 +84,18 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 			added.Value = store.CloneValue(rec.Value)
 		}
 	}
+}
+
+// contestedKeys returns the keys that any owner has marked. A scan of one owner or one data centre ignores the marks,
+// because only a majority can finish a ballot.
+func (s *Scan) contestedKeys(pages []scanPage) (keys owner.ContestedKeys) {
+	if len(pages) == 1 || s.level.isLocal() {
+		return 0
+	}
+	for i := range pages {
+		keys |= owner.ContestedKeysOf(&pages[i].ScanReply)
+	}
+	return keys
 }
 
 // mayLackValue reports whether a merged record may be missing its value. To save bandwidth, a scan can ask one

@@ -107,7 +107,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 				if refused || spent() {
 					done(replica.ScanReply{}, errs.Overloaded)
 				} else {
-					done(s.coord.owner.ScanPage(memory, &q, form, deadline))
+					done(s.coord.owner.ScanPageForCaller(memory, &q, form, deadline))
 				}
 			})
 		}
