@@ -93,7 +93,7 @@ type pemFiles[T any] struct {
 func (r *pemFiles[T]) reload() (err error) {
 	pems := make([][]byte, len(r.files))
 	for i, file := range r.files {
-		if pems[i], err = readFile(file); err != nil {
+		if pems[i], err = ReadPEMFile(file); err != nil {
 			return err
 		}
 	}
