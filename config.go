@@ -345,11 +345,11 @@ func (o *Options) fillBasicOptionsFromEnv() error {
 func (o *Options) fillSecretsFromEnv() error {
 	key := string(o.ClusterKey)
 	err := errors.Join(
-		settings.FillSecretFromEnv(&key, "CLUSTER_KEY"),
-		settings.FillSecretFromEnv(&o.ClientToken, "TOKEN"),
-		settings.FillSecretFromEnv(&o.AdminToken, "ADMIN_TOKEN"),
-		settings.FillSecretFromEnv(&o.SecondClientToken, "SECOND_TOKEN"),
-		settings.FillSecretFromEnv(&o.SecondAdminToken, "SECOND_ADMIN_TOKEN"),
+		o.fillSecretFromEnv(&key, "CLUSTER_KEY"),
+		o.fillSecretFromEnv(&o.ClientToken, "TOKEN"),
+		o.fillSecretFromEnv(&o.AdminToken, "ADMIN_TOKEN"),
+		o.fillSecretFromEnv(&o.SecondClientToken, "SECOND_TOKEN"),
+		o.fillSecretFromEnv(&o.SecondAdminToken, "SECOND_ADMIN_TOKEN"),
 	)
 	if key != "" {
 		o.ClusterKey = []byte(key)
@@ -368,8 +368,8 @@ func (o *Options) fillArchiveFromEnv() error {
 		return openBucketURL(url, "RestoreFrom")
 	}
 	err := errors.Join(
-		settings.FillSecretFromEnv(&key, "ARCHIVE_KEY"),
-		settings.FillSecretFromEnv(&second, "SECOND_ARCHIVE_KEY"),
+		o.fillSecretFromEnv(&key, "ARCHIVE_KEY"),
+		o.fillSecretFromEnv(&second, "SECOND_ARCHIVE_KEY"),
 		settings.FillFromEnv(&a.Bucket, "ARCHIVE", func(url string) (Bucket, error) { return openBucketURL(url, "Archive") }),
 		settings.FillFromEnv(&a.Unencrypted, "ARCHIVE_UNENCRYPTED", settings.ParseBool),
 		settings.FillFromEnv(&a.Keep, "ARCHIVE_KEEP", settings.ParseDuration),

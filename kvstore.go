@@ -84,6 +84,7 @@ type DB struct {
 func Open(dir string, o *Options) (*DB, error) {
 	full, o := withAbsolutePaths(dir, o)
 	db, err := openWithAbsolutePaths(full, o)
+	err = o.withSecretEncodingWarnings(err)
 	if err != nil && full != dir {
 		return nil, &relativePathError{err, full, filepath.Clean(dir)}
 	}
@@ -221,7 +222,7 @@ func (db *DB) Ready(ctx context.Context) error {
 		return errNoContext
 	}
 	if err := db.cluster.AwaitReady(ctx); err != nil {
-		return errs.ToPublic(err)
+		return db.opts.withSecretEncodingWarnings(errs.ToPublic(err))
 	}
 	db.move.AwaitOptionsAgreed(ctx)
 	return nil

@@ -314,8 +314,10 @@ type Options struct {
 	// abandoned tells the node to move its old data aside and start empty. Open sets it if all owners in the node's
 	// previous cluster have stopped (cluster.ErrAbandoned).
 	abandoned bool
-	// envWarnings contains a warning for each environment variable that FromEnv ignored.
+	// envWarnings contains a warning for each environment variable that FromEnv ignored or found doubtful.
 	envWarnings []string
+	// secretEncodingWarnings contains those of the envWarnings that are about a secret in UTF-16 or UTF-32.
+	secretEncodingWarnings []string
 	// missingArchiveWarning is a warning that FromEnv found archive settings but no archive URL.
 	missingArchiveWarning string
 
