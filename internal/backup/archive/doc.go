@@ -3,7 +3,7 @@
 //
 //	Bucket, DirBucket        bucket requests and their retries    bucket.go, link.go, dir.go
 //	Name, Upload             object names and headers             name.go, upload.go, origin.go
-//	Keys                     encryption and checksums             seal.go
+//	Keys                     encryption and checksums             seal.go, utf16.go
 //	RecordBuffer, Writer     encoding and uploading records       record.go, writer.go
 //	Catalog                  listing uploads and finding damage   catalog.go, history.go, check.go
 //	                         which times can be restored          coverage.go, interval.go, chain.go, spans.go

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/hkdf"
@@ -81,6 +82,8 @@ func (keys Keys) findByPreamble(n Name, preamble []byte) (encryptionKey, error) 
 		why = "is encrypted; give its key {in Keys|as --archive-key-file}"
 	case [8]byte(preamble[4:]) == [8]byte{}:
 		why = "is not encrypted; give no key for this archive"
+	default:
+		why = cmp.Or(keys.adviceForUTF16Key(preamble), why)
 	}
 	defect := newBadObjectError(n, wording.Of(why))
 	defect.kind = errs.Incompatible
