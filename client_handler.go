@@ -343,7 +343,10 @@ func (s clientHandler) answerDiagnosticRequest(ctx context.Context, q *wire.Requ
 		if !q.Caller.SeesAll() {
 			status.Readable = append([]string{}, q.Caller.Readable()...)
 		}
-		return jsonReply(status, err)
+		reply := jsonReply(status, err)
+		// kvctl converts between expiries and TTLs by this time, because its own clock may be wrong.
+		reply.Number = uint64(s.db.Time().UnixMilli())
+		return reply
 	case wire.HotKeys, wire.SlowCalls, wire.EstimateUsage, wire.CountUsage:
 		return s.answerReportRequest(ctx, q)
 	case wire.Plan:
