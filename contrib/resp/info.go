@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"encoding/hex"
 	"fmt"
 	"net"
 	"os"
@@ -9,7 +10,9 @@ import (
 	"strings"
 	"time"
 
+	"example.com/kvstore"
 	"example.com/kvstore/contrib/resp/internal/script"
+	"example.com/kvstore/internal/bridge"
 )
 
 func infoCommand(r *request) error {
@@ -29,7 +32,8 @@ func infoCommand(r *request) error {
 	}
 	buffered, evicted := r.server.budget.stats()
 	add("Server", "redis_version", script.RedisVersion, "server_name", "kvstore", "redis_mode", "cluster", "process_id", os.Getpid(),
-		"tcp_port", r.server.listener.Addr().(*net.TCPAddr).Port, "uptime_in_seconds", int64(time.Since(r.server.started).Seconds()))
+		"tcp_port", r.server.listener.Addr().(*net.TCPAddr).Port, "uptime_in_seconds", int64(time.Since(r.server.started).Seconds()),
+		"kvstore_cluster_id", r.server.clusterID())
 	add("Clients", "connected_clients", len(r.server.connections()), "maxclients", r.server.opts.MaxConnections)
 	add("Memory", "mem_clients_normal", buffered, "maxmemory_policy", "noeviction")
 	add("Persistence", "loading", 0)
@@ -42,6 +46,16 @@ func infoCommand(r *request) error {
 	keys := r.server.db.EstimatedKeys()
 	add("Keyspace", "estimated_keys", keys, "db0", fmt.Sprintf("keys=%d,expires=0,avg_ttl=0", keys))
 	return r.answer(verbatimReply(strings.Join(sections, "\r\n")))
+}
+
+// clusterID returns the random ID of the node's cluster, or "" before the node has joined one. kvctl uses it to notice
+// a copy of a cluster to itself.
+func (s *Server) clusterID() string {
+	v := bridge.NodeOf[kvstore.Item, kvstore.Consistency](s.db).View()
+	if v == nil {
+		return ""
+	}
+	return hex.EncodeToString(v.Cluster[:])
 }
 
 // formatInfoFields formats alternating names and values as "name:value" lines.
