@@ -4,10 +4,10 @@ import (
 	"bytes"
 	"crypto/x509"
 	"encoding/pem"
-	"os"
 	"slices"
 
 	"example.com/kvstore/admin"
+	"example.com/kvstore/internal/base/settings"
 )
 
 // metrics returns the metrics that 'kvctl serve' adds to the node's: Go runtime, certificates, HTTP and Redis.
@@ -54,7 +54,7 @@ func (c *config) certificateExpiryMetrics() []admin.Metric {
 // connection uses the file.
 func readCertificates(file string) []*x509.Certificate {
 	var encoded [][]byte
-	text, _ := os.ReadFile(file)
+	text, _ := settings.ReadPEMFile(file)
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		encoded = append(encoded, block.Bytes)
 	}
