@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -152,6 +153,9 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 	used := ""
 	for _, field := range fields {
 		text := normalizeInteger(strings.TrimSpace(f[field.name]))
+		if isNamed {
+			text = r.normalizeNamedExpiry(text)
+		}
 		if text == "" || text == "-1" {
 			// Redis reports -1 for a key that does not expire.
 			continue
@@ -160,7 +164,7 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 			r.scanner.warn(fmt.Sprintf("the %s is left out where %s is given too", field.name, used))
 			continue
 		}
-		if isThirdPartyExpiryField(field.name) && lacksZone(text) {
+		if (isNamed || isThirdPartyExpiryField(field.name)) && lacksZone(text) {
 			// SQL databases write such times. An expiry that is some hours off is better than none.
 			r.scanner.warn(fmt.Sprintf("the field %q has no time zone, so UTC is assumed", cmp.Or(r.options.ExpiryField, field.name)))
 			text += "Z"
@@ -178,9 +182,12 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 			r.scanner.warn(fmt.Sprintf("the field %q is left out (an expiry must be a time with its zone, or a Unix time)", field.name))
 			continue
 		case expires.IsZero() && ttl == 0:
-			r.scanner.warn(fmt.Sprintf("a %s of 0 is left out, so the record does not expire by it "+
-				"(if 0 means that it is about to expire, as in Redis, write -2)", field.name))
+			r.scanner.warn(fmt.Sprintf("%s of 0 is left out, so the record does not expire by it "+
+				"(if 0 means that it is about to expire, as in Redis, write -2)", withArticle(field.name)))
 			continue
+		case isNamed && !expires.IsZero() && compactDateTime.MatchString(text):
+			r.scanner.warn(fmt.Sprintf("the number in the field %.40q looks like a date and time, but is read as a Unix time, "+
+				"which is centuries away (write a date as 2030-01-31T12:00:00Z)", r.options.ExpiryField))
 		case isNamed && ttl != 0 && field.unit == time.Second && strings.Trim(text, "0123456789.") == "":
 			r.reportAssumptionOnce(fmt.Sprintf("the number in the field %.40q is read as seconds from now, not as days or a date",
 				r.options.ExpiryField))
@@ -195,6 +202,33 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 		rec.TTL = ttl
 	}
 	return nil
+}
+
+// compactDateTime matches a date and time without separators, to the minute, second or millisecond. As a Unix time,
+// such a number lies centuries ahead. With ten digits, it may be a plausible Unix time.
+var compactDateTime = regexp.MustCompile(`^((19|2\d)\d\d|9999)(\d{8}|\d{10}|\d{13})(\.\d*)?$`)
+
+// normalizeNamedExpiry rewrites the forms in which databases export a column of dates. Only Options.ExpiryField
+// accepts them, because in another field they may be application data.
+func (r *Reader) normalizeNamedExpiry(text string) string {
+	switch strings.ToLower(text) {
+	case "null", `\n`, "infinity", "+infinity":
+		return ""
+	case "-infinity":
+		return "-2"
+	}
+	if _, err := time.Parse(time.DateOnly, text); err != nil {
+		return text
+	}
+	r.reportAssumptionOnce(fmt.Sprintf("a date in the field %.40q is read as the start of that day in UTC", r.options.ExpiryField))
+	return text + "T00:00:00Z"
+}
+
+func withArticle(fieldName string) string {
+	if strings.HasPrefix(fieldName, "e") {
+		return "an " + fieldName
+	}
+	return "a " + fieldName
 }
 
 // isSmallNumber reports whether text is a number that is too small for a Unix time.

@@ -122,3 +122,40 @@ func TestRecordsWaitForTheExpiryField(t *testing.T) {
 		require.Empty(t, keys)
 	}
 }
+
+func TestExpiryFieldReadsDatabaseExports(t *testing.T) {
+	day := time.Date(2031, 3, 4, 0, 0, 0, 0, time.UTC)
+	for _, field := range []string{"ends", "expires", "ttl", "valid_until", "pttl"} {
+		for value, want := range map[string]time.Time{
+			"2031-03-04": day, "NULL": {}, "null": {}, `\N`: {}, "infinity": {}, "Infinity": {}, "-infinity": time.Unix(0, 0),
+		} {
+			for _, text := range userTables(field, value) {
+				got, err := readFirst(text, Options{KeyField: "id", ValueField: "name", ExpiryField: field, Strict: true})
+				require.NoError(t, err, text)
+				require.True(t, want.Equal(got.Expires), "%s: %v", text, got.Expires)
+				require.Zero(t, got.TTL, text)
+			}
+		}
+		for value, isSuspect := range map[string]bool{
+			"20200304120000": true, "20200304120000123": true, "2.02003E+13": true, "99991231235959": true,
+			"2020030412": false, "2020030412000": false, "2020030412000000": false,
+		} {
+			for _, text := range userTables(field, value) {
+				notes := ""
+				_, err := readFirst(text, Options{KeyField: "id", ValueField: "name", ExpiryField: field, Note: func(s string) { notes += s }})
+				require.NoError(t, err, text)
+				require.Equal(t, isSuspect, strings.Contains(notes, "looks like a date"), text)
+			}
+		}
+	}
+}
+
+func TestDatabaseExportsNeedExpiryField(t *testing.T) {
+	for _, value := range []string{"2031-03-04", "NULL", `\N`, "infinity"} {
+		_, err := readFirst("key,value,expires\na,1,"+value+"\n", Options{})
+		require.ErrorContains(t, err, "use a time with its zone", value)
+		got, err := readFirst("key,value,expires_at\na,1,"+value+"\n", Options{})
+		require.NoError(t, err, value)
+		require.Zero(t, got.Expires, value)
+	}
+}
