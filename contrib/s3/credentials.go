@@ -74,8 +74,14 @@ func (f tokenFile) GetIdentityToken() ([]byte, error) {
 	if err == nil && len(token) == 0 {
 		return nil, fmt.Errorf("the token file %s is empty; have the platform write the web identity token to it", f)
 	}
+	if isUTF16(token) {
+		return nil, fmt.Errorf("the token file %s is in UTF-16; save it as UTF-8", f)
+	}
 	return token, err
 }
+
+// isUTF16 reports whether text has the zero bytes with which UTF-16 pads ASCII.
+func isUTF16(text []byte) bool { return bytes.Count(text, []byte{0}) > len(text)/3 }
 
 var errNoSource = errors.New("there is no key or role in the profile, and an instance's metadata service is never asked")
 
@@ -123,6 +129,9 @@ func (f lenientFileProvider) Retrieve(ctx context.Context) (aws.Credentials, err
 	reader := credentials.FileAWSCredentials{Filename: f.name}
 	v, err := reader.RetrieveWithCredContext(&credentials.CredContext{Context: ctx})
 	if err != nil || v.AccessKeyID == "" || v.SecretAccessKey == "" {
+		if text, _ := os.ReadFile(f.name); isUTF16(text) {
+			return aws.Credentials{}, fmt.Errorf("%w; %s is in UTF-16, so save it as UTF-8", f.sdkErr, f.name)
+		}
 		// Do not report minio-go's error, which may quote secrets from the file.
 		return aws.Credentials{}, fmt.Errorf("%w; write aws_access_key_id and aws_secret_access_key each on one line", f.sdkErr)
 	}

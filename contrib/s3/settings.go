@@ -34,6 +34,7 @@ func (f awsConfigFiles) loadConfig(more ...func(*config.LoadOptions) error) (aws
 		// Force the legacy mode, because the "auto" mode asks the metadata service for the region.
 		config.WithDefaultsMode(aws.DefaultsModeLegacy),
 		config.WithHTTPClient(newHTTPClient()),
+		f.useNormalizedCABundle,
 		// Disable retries, because the archiver retries failed requests itself.
 		config.WithRetryer(func() aws.Retryer { return aws.NopRetryer{} }),
 	)...)
@@ -53,13 +54,7 @@ func loadSettings() (aws.Config, error) {
 	if err == nil {
 		return settings, nil
 	}
-	// NewEnvConfig provides the region and the service endpoints even if it returns an error.
-	environment, _ := config.NewEnvConfig()
-	name := cmp.Or(environment.SharedConfigProfile, config.DefaultSharedConfigProfile)
-	profile, _ := config.LoadSharedConfigProfile(context.Background(), name, func(o *config.LoadSharedConfigOptions) {
-		o.CredentialsFiles = []string{files.credentials}
-		o.ConfigFiles = []string{files.config}
-	})
+	environment, profile := files.loadSources()
 	settings = aws.Config{Region: cmp.Or(environment.Region, profile.Region), ConfigSources: []any{environment, profile}}
 	settings.HTTPClient = newHTTPClient().WithTransportOptions(func(t *http.Transport) { trustCABundle(t, settings) })
 	return settings, err
@@ -100,7 +95,7 @@ func trustCABundle(t *http.Transport, settings aws.Config) {
 	if name == "" || t.TLSClientConfig == nil {
 		return
 	}
-	bundle, err := os.ReadFile(name)
+	bundle, err := readCABundle(name)
 	if err != nil {
 		// Ignore the error here, because loadSettings reports it.
 		return

@@ -56,6 +56,42 @@ func TestCABundleAppliesToBucketAndTokenService(t *testing.T) {
 	})
 }
 
+func TestCABundleWithAByteOrderMark(t *testing.T) {
+	isolated(t, func(m *mock) {
+		server := httptest.NewTLSServer(m)
+		defer server.Close()
+		url := "s3://test/a?endpoint=" + server.URL
+		m.write("AWS_WEB_IDENTITY_TOKEN_FILE", "token")
+		t.Setenv("AWS_ENDPOINT_URL_STS", server.URL)
+		bundle := m.write("BUNDLE", "\ufeff"+string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})))
+		m.write("AWS_CONFIG_FILE", "[default]\nca_bundle = "+bundle)
+		_, err := loadSettings()
+		require.NoError(t, err)
+		m.request(open(t, url))
+
+		m.write("AWS_CONFIG_FILE", "")
+		t.Setenv("AWS_CA_BUNDLE", bundle)
+		_, err = loadSettings()
+		require.NoError(t, err)
+		m.request(open(t, url))
+	})
+}
+
+func TestCredentialFilesInUTF16(t *testing.T) {
+	const text = "\xff\xfe[\x00d\x00e\x00f\x00a\x00u\x00l\x00t\x00]\x00\r\x00\n\x00"
+	for _, variable := range []string{"AWS_SHARED_CREDENTIALS_FILE", "AWS_WEB_IDENTITY_TOKEN_FILE"} {
+		t.Run(variable, func(t *testing.T) {
+			isolated(t, func(m *mock) {
+				server := httptest.NewServer(m)
+				defer server.Close()
+				t.Setenv("AWS_ENDPOINT_URL_STS", server.URL)
+				m.write(variable, text)
+				require.ErrorContains(t, open(t, "s3://test/a?endpoint="+server.URL).Delete(t.Context(), "object"), "UTF-16")
+			})
+		})
+	}
+}
+
 func TestConfiguredEndpointsCanBeIgnored(t *testing.T) {
 	isolated(t, func(m *mock) {
 		m.write("AWS_WEB_IDENTITY_TOKEN_FILE", "token")
