@@ -14,7 +14,7 @@ import (
 // the command would do half of what was asked and report success.
 var selectorFlags = []string{
 	"prefix", "group", "group-prefix", "key", "node", "file", "if-version", "replaces",
-	"from", "cluster-id", "at", "before", "since", "until", "key-field", "value-field", "expiry-field",
+	"from", "cluster-id", "at", "before", "since", "until", "key-field", "value-field", "expiry-field", "keys-from",
 }
 
 var errSecondSelector = errors.New("is given twice, with different values; give one, or run the command once for each")

@@ -14,6 +14,7 @@
 //	yaml.go           encodings and syntax errors of YAML files
 //	remote.go         connecting to a cluster
 //	tls.go            certificate files
+//	secrets.go        secrets that are saved as UTF-16
 //	retry.go          retrying transient failures
 //	output.go         results, notes and progress, as text or JSON
 //	shell.go          the command with which a dry run ends
@@ -44,6 +45,8 @@
 //	export_redis.go   export to Redis
 //	redis.go          the flags and checks of both directions
 //	verify.go         --verify
+//	key_list.go       --keys-from
+//	clock.go          the nodes' time, by which expiries are converted
 //	refusals.go       summaries of refused records
 //
 // Backups:

@@ -43,21 +43,26 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 		"the file format (default by its name, else jsonl)")
 	dryRun := cmd.Flags().Bool("dry-run", false, "write nothing to Redis, and report what would be refused")
 	allowEvictions := cmd.Flags().Bool("allow-evictions", false, "go on if Redis evicts keys, which may include exported ones")
-	verify := addVerifyFlag(cmd)
+	verify := addVerifyFlags(cmd, exportAllowances)
+	keysFrom := addKeysFromFlag(cmd)
 	redis := addRedisFlags(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
-		return checkTransferFlags(cmd, cmp.Or(args...), []string{"format"}, []string{"dry-run", "verify", "allow-evictions", "allow-stale-replica"})
+		onlyForRedis := []string{"dry-run", "verify", "allow-evictions", "allow-stale-replica", "keys-from"}
+		return cmp.Or(checkTransferFlags(cmd, cmp.Or(args...), []string{"format"}, onlyForRedis), verify.validate())
 	}
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if err := selected.validate(); err != nil {
 			return err
 		}
 		name := cmp.Or(args...)
-		if *verify && selected.selectsKeyGroups() {
+		if verify.enabled && selected.selectsKeyGroups() {
 			return usagef("Redis has no groups to compare; select the keys for --verify with --prefix")
 		}
-		if *verify {
-			v := verification{remote: r, out: out, level: *level}
+		if *keysFrom != "" && selected.selectsKeyGroups() {
+			return usagef("--keys-from cannot be combined with --group or --group-prefix")
+		}
+		if verify.enabled {
+			v := verification{remote: r, out: out, level: *level, flags: verify}
 			o := rediscopy.CompareOptions{ReadOptions: rediscopy.ReadOptions{Prefix: selected.prefix}, IsExport: true}
 			return v.run(ctx, redis, name, o)
 		}
@@ -72,11 +77,17 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 				return err
 			}
 			defer target.Close()
-			warnIfDestinationHasKeys(ctx, out, "Redis", r.options.Timeout, func(ctx context.Context) (string, error) {
-				return target.FindKey(ctx, selected.prefix)
-			})
+			useClusterClock(ctx, target, r, out)
+			warnIfSameCluster(ctx, target, r, out)
 			toRedis := redisExporter{out: out, target: target, dryRun: *dryRun, allowEvictions: *allowEvictions}
-			err = toRedis.run(ctx, e.items)
+			if *keysFrom != "" {
+				err = toRedis.runForListedKeys(ctx, r, *level, *keysFrom, selected.prefix)
+			} else {
+				warnIfDestinationHasKeys(ctx, out, "Redis", r.options.Timeout, func(ctx context.Context) (string, error) {
+					return target.FindKey(ctx, selected.prefix)
+				})
+				err = toRedis.run(ctx, e.items)
+			}
 			if *dryRun && ranToEnd(err) {
 				out.nextCommand = commandAfterDryRun(cmd, nil)
 			}
@@ -89,7 +100,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 			e.contentColumns = hasCRDTs(selected.scan(ctx, r, r, silent, *level, ""))
 			e.groupColumn = selected.selectsKeyGroups() || (selected.prefix == "" && hasGroups(ctx, r, *level))
 		}
-		if name == "" || name == "-" || name == os.Stdout.Name() {
+		if name == "" || isStandardOutput(name) {
 			return e.write(out.stdout)
 		}
 		write := e.write
@@ -115,6 +126,8 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 		return out.printResult(jsonObject{"exported": e.keys}, fmt.Sprintf("%d exported", e.keys))
 	})
 }
+
+func isStandardOutput(name string) bool { return name == "-" || name == os.Stdout.Name() }
 
 type exporter struct {
 	out    *output

@@ -21,6 +21,8 @@ type redisExporter struct {
 	target         *rediscopy.Client
 	dryRun         bool
 	allowEvictions bool
+	// list is nil unless --keys-from is given.
+	list *keyList
 
 	// batch holds the entries that are not yet written, and pendingBytes is their size.
 	batch        []rediscopy.Entry
@@ -39,6 +41,9 @@ func (e *redisExporter) run(ctx context.Context, items iter.Seq2[kvstore.Item, e
 	printNotes(e.out, append(e.target.CheckTarget(ctx), copyCaveat))
 	err := e.copyItems(ctx, items)
 	e.refusals.printSummaries(e.out)
+	if e.list != nil && err == nil {
+		e.list.noteMissingKeys(e.out, "kvstore", e.exported+e.refused+e.locks)
+	}
 	if e.locks > 0 {
 		e.out.notef("%d keys of locks are left out, because their holders cannot renew or release them in Redis", e.locks)
 	}
@@ -58,6 +63,17 @@ func (e *redisExporter) run(ctx context.Context, items iter.Seq2[kvstore.Item, e
 		err = exitf(exitRefused, "the keys named above were refused; all others were copied")
 	}
 	return cmp.Or(err, e.out.printResult(jsonObject{"exported": e.exported, "refused": e.refused}, e.summary()))
+}
+
+// runForListedKeys is like run, for the keys in the named file that begin with prefix.
+func (e *redisExporter) runForListedKeys(ctx context.Context, r *remote, level kvstore.Consistency, name, prefix string) error {
+	list, err := openKeyList(ctx, name, prefix)
+	if err != nil {
+		return err
+	}
+	defer list.Close()
+	e.list = list
+	return e.run(ctx, list.items(ctx, r, e.out, level, e.refuse))
 }
 
 func (e *redisExporter) summary() string {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"strings"
 	"time"
 
@@ -48,6 +49,16 @@ func registerFlagCompletions(cmd *cobra.Command) {
 func listFlag(to *[]string) pflag.Value {
 	return newFlagWithParser(to, "list", func(s string) ([]string, error) {
 		return append(*to, settings.SplitList(s)...), nil
+	})
+}
+
+// fileNameFlag returns a flag that rejects an empty name, which an unset shell variable would produce.
+func fileNameFlag(to *string) pflag.Value {
+	return newFlagWithParser(to, "file", func(name string) (string, error) {
+		if name == "" {
+			return "", errors.New("give the name of a file")
+		}
+		return name, nil
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -55,24 +56,33 @@ with a warning, unless --strict refuses them.
 	f.BoolVar(&o.Strict, "strict", false, "reject unknown fields and possibly truncated records, instead of warning")
 	dryRun := f.Bool("dry-run", false, "store nothing; report what would be refused, and print the records of a file as JSON lines")
 	cmd.MarkFlagsMutuallyExclusive("header", "no-header")
-	verify := addVerifyFlag(cmd)
+	verify := addVerifyFlags(cmd, importAllowances)
 	source := addRedisSourceFlags(cmd)
-	newImporter := func() *importer { return &importer{out: out, level: *level, ttl: *ttl, dryRun: *dryRun} }
+	newImporter := func() *importer {
+		return &importer{out: out, level: *level, ttl: *ttl, ttlPrefixes: source.ttlPrefixes, dryRun: *dryRun}
+	}
 	withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, args []string) error {
 		im := newImporter()
 		name := cmp.Or(args...)
-		if rediscopy.IsURL(name) && !*verify {
+		if rediscopy.IsURL(name) && !verify.enabled {
 			return im.importFromRedis(ctx, r, name, source)
 		}
 		if err := im.connect(ctx, r); err != nil {
 			return err
 		}
 		defer r.Close()
-		if *verify {
-			warnOfIgnoredFlags(cmd, out, "with --verify", "max-key-bytes", "max-value-bytes")
-			v := verification{remote: r, out: out, level: *level}
-			return v.run(ctx, source.connection, name, rediscopy.CompareOptions{ReadOptions: source.ReadOptions, DefaultTTL: *ttl})
+		if verify.enabled {
+			if !verify.allowed[rediscopy.Refused] {
+				warnOfIgnoredFlags(cmd, out, "with --verify", "max-key-bytes", "max-value-bytes")
+			}
+			v := verification{remote: r, out: out, level: *level, flags: verify}
+			return v.run(ctx, source.connection, name, rediscopy.CompareOptions{
+				ReadOptions: source.ReadOptions, DefaultTTL: im.defaultTTL, ImportLimits: source.limitsOr(defaultLimits),
+			})
 		}
+		// Without a reading, the clock is this machine's, which matters only if that is wrong and the file has expiries.
+		clock, _ := newClusterClock(ctx, r, out)
+		im.now = clock.Now
 		err := im.readBatches(ctx, name, o, im.storeBatch)
 		return cmp.Or(err, out.printResult(im.summary()))
 	})
@@ -80,10 +90,14 @@ with a warning, unless --strict refuses them.
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		name := cmp.Or(args...)
 		onlyForFiles := []string{"format", "key-field", "value-field", "expiry-field", "header", "no-header", "delimiter", "charset"}
-		onlyForRedis := []string{"prefix", "max-key-bytes", "max-value-bytes", "drop-field-expiry", "allow-stale-replica", "verify"}
-		err := checkTransferFlags(cmd, name, onlyForFiles, onlyForRedis)
+		onlyForRedis := []string{"prefix", "max-key-bytes", "max-value-bytes", "drop-field-expiry", "allow-stale-replica", "verify",
+			"ttl-prefix", "keys-from"}
+		err := cmp.Or(checkTransferFlags(cmd, name, onlyForFiles, onlyForRedis), verify.validate())
 		if err != nil {
 			return err
+		}
+		if source.ttlPrefixes != nil && *ttl == 0 {
+			return usagef("--ttl-prefix needs --ttl")
 		}
 		if rediscopy.IsURL(name) {
 			warnOfIgnoredFlags(cmd, out, "for a Redis URL", "strict")
@@ -125,9 +139,13 @@ type importer struct {
 	kv      kvstore.KV
 	out     *output
 	level   kvstore.Consistency
-	ttl     time.Duration
 	retrier retrier
 	dryRun  bool
+	// ttl applies to the keys that begin with one of ttlPrefixes or, if that is nil, to all keys.
+	ttl         time.Duration
+	ttlPrefixes []string
+	// now returns the nodes' time. It is nil in a dry run.
+	now func() time.Time
 	// keepsSiblings is set if the cluster keeps concurrent values. A put then adds a sibling unless it names the
 	// version that it replaces.
 	keepsSiblings bool
@@ -169,6 +187,14 @@ func (im *importer) connect(ctx context.Context, r *remote) error {
 	}
 	im.keepsSiblings = status.KeepsSiblings
 	return nil
+}
+
+// defaultTTL returns the TTL for a key whose record has no expiry, or 0.
+func (im *importer) defaultTTL(key string) time.Duration {
+	if im.ttlPrefixes == nil || slices.ContainsFunc(im.ttlPrefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
+		return im.ttl
+	}
+	return 0
 }
 
 // printFile is the dry run for a file.
@@ -348,10 +374,11 @@ func (im *importer) storeBatch(ctx context.Context, batch []records.Record) (err
 // fails, all later records for its key are retried too, so that the file's last value still wins.
 func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry []records.Record, cause error) {
 	var live []records.Record
+	now := im.now()
 	for _, r := range batch {
-		r.TTL = cmp.Or(r.TTL, im.ttl)
+		r.TTL = cmp.Or(r.TTL, im.defaultTTL(r.Key))
 		if !r.Expires.IsZero() {
-			r.TTL = time.Until(r.Expires).Round(time.Millisecond)
+			r.TTL = r.Expires.Sub(now).Round(time.Millisecond)
 			if r.TTL <= 0 {
 				im.expired++
 				continue

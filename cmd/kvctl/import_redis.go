@@ -26,6 +26,8 @@ var (
 type redisSource struct {
 	connection *redisFlags
 	rediscopy.ReadOptions
+	ttlPrefixes []string
+	keysFrom    *string
 }
 
 func addRedisSourceFlags(cmd *cobra.Command) *redisSource {
@@ -35,8 +37,18 @@ func addRedisSourceFlags(cmd *cobra.Command) *redisSource {
 	f.Var(sizeFlag(&s.Limits.KeyBytes), "max-key-bytes", "refuse longer Redis keys (default the nodes' limit; 4KiB in a dry run)")
 	f.Var(sizeFlag(&s.Limits.ValueBytes), "max-value-bytes", "refuse larger Redis values (default the nodes' limit; 1MiB in a dry run)")
 	f.BoolVar(&s.DropFieldExpiry, "drop-field-expiry", false, "accept hashes with expiring fields, which then last as long as their hash")
+	f.StringArrayVar(&s.ttlPrefixes, "ttl-prefix", nil, "apply --ttl only to the Redis keys that begin with this `text`; may be repeated")
+	s.keysFrom = addKeysFromFlag(cmd)
 	s.connection = addRedisFlags(cmd)
 	return s
+}
+
+// limitsOr returns the limits that the flags give, and the defaults for those that are missing.
+func (s *redisSource) limitsOr(defaults rediscopy.Limits) rediscopy.Limits {
+	return rediscopy.Limits{
+		KeyBytes:   min(cmp.Or(s.Limits.KeyBytes, defaults.KeyBytes), highestLimits.KeyBytes),
+		ValueBytes: min(cmp.Or(s.Limits.ValueBytes, defaults.ValueBytes), highestLimits.ValueBytes),
+	}
 }
 
 // importFromRedis copies the keys of the Redis server at url. A dry run does not connect to the cluster.
@@ -51,28 +63,42 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 		return err
 	}
 	printNotes(im.out, notes)
-	limits := defaultLimits
+	var list *keyList
+	if *s.keysFrom != "" {
+		if list, err = openKeyList(ctx, *s.keysFrom, s.Prefix); err != nil {
+			return err
+		}
+		defer list.Close()
+		s.Keys = list.keys
+	}
+	limits := s.limitsOr(defaultLimits)
 	handle := im.countBatch
 	if !im.dryRun {
 		if err := im.connect(ctx, r); err != nil {
 			return err
 		}
 		defer r.Close()
-		limits = highestLimits
+		limits = s.limitsOr(highestLimits)
 		handle = im.storeBatch
+		useClusterClock(ctx, source, r, im.out)
+		im.now = source.Now
+		warnIfSameCluster(ctx, source, r, im.out)
+	}
+	if !im.dryRun && list == nil {
 		warnIfDestinationHasKeys(ctx, im.out, "kvstore", r.options.Timeout, func(ctx context.Context) (string, error) {
 			return findKey(ctx, r, s.Prefix)
 		})
 	}
-	limits.KeyBytes = min(cmp.Or(s.Limits.KeyBytes, limits.KeyBytes), highestLimits.KeyBytes)
-	limits.ValueBytes = min(cmp.Or(s.Limits.ValueBytes, limits.ValueBytes), highestLimits.ValueBytes)
+	if im.dryRun && source.Identify(ctx).IsKVStore {
+		im.out.notef("not checked: whether the server in the URL, which is kvstore, belongs to the cluster that you import into")
+	}
 	if im.dryRun {
 		im.out.notef("a dry run contacts no node; it assumes --max-key-bytes %d and --max-value-bytes %d", limits.KeyBytes, limits.ValueBytes)
 		im.out.notef("not checked: whether kvstore has keys that the import would replace; --verify compares both sides")
 	}
 	printNotes(im.out, append(source.CheckSource(ctx), copyCaveat))
-	if im.ttl != 0 && s.Prefix == "" {
-		im.out.notef("warning: --ttl makes every key expire that has no expiry, even a counter; limit it with --prefix")
+	if im.ttl != 0 && s.Prefix == "" && s.ttlPrefixes == nil {
+		im.out.notef("warning: --ttl makes every key expire that has no expiry, even a counter; limit it with --prefix or --ttl-prefix")
 	}
 	s.Limits = limits
 	var found rediscopy.Findings
@@ -81,6 +107,9 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 	if found.Large.Count > 0 {
 		im.out.notef("warning: %d sets or hashes have over %d elements, such as %s; kvstore reads and writes each as a whole, "+
 			"so large ones are slow", found.Large.Count, rediscopy.LargeElements, strings.Join(quoteExampleKeys(found.Large.Examples), ", "))
+	}
+	if list != nil && ranToEnd(err) {
+		list.noteMissingKeys(im.out, "Redis", im.imported+im.expired+im.refused)
 	}
 	if err == nil && im.imported+im.expired == 0 {
 		selectPrefix(s.Prefix).warnIfPattern(im.out)

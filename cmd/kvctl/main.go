@@ -27,7 +27,12 @@ func main() {
 	out := &output{stdout: os.Stdout, stderr: os.Stderr}
 	parsed := false
 	root := rootCommand(out)
+	secrets := secretChecker{warn: func(warning string) { out.notef("warning: %s", warning) }}
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
+		if cmd.Name() != "serve" {
+			// A node reports its warnings in its log and its status instead.
+			secrets.watch(cmd)
+		}
 		err := cmd.ValidateFlagGroups()
 		parsed = err == nil
 		return err
@@ -45,6 +50,7 @@ func main() {
 		// Hide credentials, because the message may quote a misplaced argument that is a Redis URL.
 		err = usagef("%s\nSee '%s --help'.", rediscopy.HideCredentials(err.Error()), cmd.CommandPath())
 	}
+	err = secrets.explain(err)
 	code := exitCode(err)
 	if ctx.Err() != nil {
 		code = exitInterrupted

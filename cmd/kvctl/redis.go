@@ -7,13 +7,16 @@ import (
 	"errors"
 	"os"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"example.com/kvstore"
 	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
+	"example.com/kvstore/internal/bridge"
 )
 
 // This file contains what 'kvctl import' and 'kvctl export' share when they are given a Redis URL.
@@ -26,7 +29,8 @@ changed keys up to date. A copy is not a snapshot, and does not propagate delete
 Keys that cannot be copied are summarized by reason, and the exit code is then 11.
 
 --verify writes nothing. It compares the values, types and expiries of both sides,
-and finds the keys that only one side has. On a difference, the exit code is 9.`
+and finds the keys that only one side has. On a difference, the exit code is 9.
+--differences lists all such keys, and --keys-from copies just those again.`
 
 	copyCaveat = "a copy is not a snapshot, and does not propagate deletes; stop the writers before the last run"
 
@@ -134,6 +138,32 @@ func warnIfDestinationHasKeys(
 		out.notef("not checked: whether %s already has such keys (the search took too long; a higher --timeout extends it)", destination)
 	case err != nil:
 		out.notef("not checked: whether %s already has such keys (%v)", destination, err)
+	}
+}
+
+// useClusterClock makes server convert expiries by the nodes' clock.
+func useClusterClock(ctx context.Context, server *rediscopy.Client, r *remote, out *output) {
+	clock, err := newClusterClock(ctx, r, out)
+	if err != nil {
+		out.notef("not checked: whether this machine's clock agrees with the nodes', on which expiries then depend (%v)", err)
+	}
+	server.Now = clock.Now
+}
+
+// warnIfSameCluster warns if server is a Redis port of the cluster itself. That happens when an application's URL has
+// already been changed for the cut-over.
+func warnIfSameCluster(ctx context.Context, server *rediscopy.Client, r *remote, out *output) {
+	const consequence = "so a copy moves nothing, and a comparison proves nothing; give the URL of the real Redis server"
+	switch id := server.Identify(ctx); {
+	case !id.IsKVStore:
+	case id.ClusterID == "":
+		// An older server is recognizable only by the names of its nodes, which another cluster may share.
+		status, _ := r.Status(ctx)
+		if slices.ContainsFunc(status.Members, func(m kvstore.MemberStatus) bool { return id.HasMemberNamed(m.ID) }) {
+			out.notef("warning: the server in the URL is kvstore, and by the names of its nodes the same cluster as --addr, %s", consequence)
+		}
+	case id.ClusterID == bridge.ClusterID(r.Client):
+		out.notef("warning: the server in the URL is kvstore itself, the same cluster as --addr, %s", consequence)
 	}
 }
 

@@ -53,6 +53,8 @@ the --config file. Flags override variables, and variables override the file.`,
   kvctl serve --config node.yaml`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			out.makeNonBlocking()
+			secrets := secretChecker{warn: func(warning string) { c.warnf("%s", warning) }}
+			secrets.watch(cmd)
 			err := c.load(flags)
 			var log *outlet.CallbackQueue
 			c.node.Logger, log = outlet.NewQueuedLogger(out.logger(c.logLevel))
@@ -62,11 +64,11 @@ the --config file. Flags override variables, and variables override the file.`,
 			}
 			// Log the warnings even if loading failed, because they may explain the error.
 			c.flushWarnings()
-			if err != nil {
-				return err
+			if err == nil {
+				c.capConnections(vfs.MaxFiles())
+				err = serve(cmd.Context(), &c, out)
 			}
-			c.capConnections(vfs.MaxFiles())
-			return serve(cmd.Context(), &c, out)
+			return secrets.explain(err)
 		},
 	}
 	cmd.Flags().SortFlags = false

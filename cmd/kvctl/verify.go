@@ -1,14 +1,17 @@
 package main
 
 import (
+	"bufio"
 	"context"
-	"errors"
+	"encoding/json"
 	"fmt"
+	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"example.com/kvstore"
+	"example.com/kvstore/cmd/kvctl/internal/records"
 	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
 )
 
@@ -22,11 +25,55 @@ var differenceNames = [...]struct{ field, text string }{
 	rediscopy.NotCompared:     {"not_compared", "not compared, because an import refuses them (its --dry-run says why)"},
 }
 
-// addVerifyFlag adds --verify to a command that already has --dry-run.
-func addVerifyFlag(cmd *cobra.Command) *bool {
-	verify := cmd.Flags().Bool("verify", false, "write nothing, and compare the keys in Redis with those in kvstore")
+// allowanceNames holds the flag for each allowance, and the keys that it accepts.
+var allowanceNames = [...]struct{ flag, keys string }{
+	rediscopy.Refused:         {"allow-refused", "keys that the copy refuses"},
+	rediscopy.InOtherDatabase: {"allow-other-databases", "keys that another database of the Redis server has"},
+	rediscopy.Extra:           {"allow-extra-keys", "keys that only the destination has"},
+	rediscopy.Missing:         {"allow-missing-keys", "keys that Redis lacks, as after evictions"},
+}
+
+// These are the allowances of each direction.
+var (
+	importAllowances = []rediscopy.Allowance{rediscopy.Refused, rediscopy.InOtherDatabase, rediscopy.Extra}
+	exportAllowances = []rediscopy.Allowance{rediscopy.Refused, rediscopy.Extra, rediscopy.Missing}
+)
+
+// verifyFlags holds --verify and the flags that depend on it.
+type verifyFlags struct {
+	enabled         bool
+	differencesFile string
+	offered         []rediscopy.Allowance
+	allowed         rediscopy.Allowances
+}
+
+// addVerifyFlags adds the flags to a command that already has --dry-run.
+func addVerifyFlags(cmd *cobra.Command, offered []rediscopy.Allowance) *verifyFlags {
+	v := &verifyFlags{offered: offered}
+	f := cmd.Flags()
+	f.BoolVar(&v.enabled, "verify", false, "write nothing, and compare the keys in Redis with those in kvstore")
 	cmd.MarkFlagsMutuallyExclusive("verify", "dry-run")
-	return verify
+	f.Var(fileNameFlag(&v.differencesFile), "differences", "with --verify: write all differing keys to this file, as JSON lines")
+	for _, a := range offered {
+		f.BoolVar(&v.allowed[a], allowanceNames[a].flag, false, "with --verify: accept "+allowanceNames[a].keys)
+	}
+	return v
+}
+
+// validate rejects the flags that would be ignored. The user might otherwise start a copy that was meant as a check.
+func (f *verifyFlags) validate() error {
+	if f.enabled {
+		return nil
+	}
+	if f.differencesFile != "" {
+		return usagef("--differences needs --verify")
+	}
+	for a, isAllowed := range f.allowed {
+		if isAllowed {
+			return usagef("--%s needs --verify", allowanceNames[a].flag)
+		}
+	}
+	return nil
 }
 
 // A verification implements --verify for import and export.
@@ -34,6 +81,7 @@ type verification struct {
 	remote *remote
 	out    *output
 	level  kvstore.Consistency
+	flags  *verifyFlags
 }
 
 func (v *verification) run(ctx context.Context, connection *redisFlags, url string, o rediscopy.CompareOptions) error {
@@ -50,15 +98,18 @@ func (v *verification) run(ctx context.Context, connection *redisFlags, url stri
 	if !o.IsExport {
 		printNotes(v.out, server.CheckOtherDatabases(ctx))
 	}
+	useClusterClock(ctx, server, v.remote, v.out)
+	warnIfSameCluster(ctx, server, v.remote, v.out)
 	selected := selectPrefix(o.Prefix)
 	if _, err := selected.checkGrant(ctx, v.remote, v.out); err != nil {
 		return err
 	}
 	o.Limits = highestLimits
+	o.Allowed = v.flags.allowed
 	o.Items = v.remote.newRetrier(v.out).scan(ctx, v.remote, v.level, o.Prefix, "")
 	o.FindMissing = v.findMissing
 	o.Progress = func(side string, keys int) { v.out.printProgress("%d keys of %s compared so far", keys, side) }
-	result, err := server.Compare(ctx, o)
+	result, err := v.compare(ctx, server, o)
 	if err != nil {
 		return fmt.Errorf("the comparison is incomplete: %w", err)
 	}
@@ -66,41 +117,88 @@ func (v *verification) run(ctx context.Context, connection *redisFlags, url stri
 		v.out.notef("warning: nothing was compared; check --prefix, --addr and the database in the URL")
 		selected.warnIfPattern(v.out)
 	}
+	printNotes(v.out, result.Notes)
+	v.suggestFlags(result, &o)
 	return v.report(result)
 }
 
-// findMissing returns those of the keys that the cluster does not have.
-func (v *verification) findMissing(ctx context.Context, keys []string) ([]string, error) {
-	retrier := v.remote.newRetrier(v.out)
-	for {
-		missing, err := v.tryFindMissing(ctx, keys)
-		if !retrier.waitToRetry(ctx, err) {
-			return missing, err
-		}
-	}
+// A differenceLine is one line of the file of --differences.
+type differenceLine struct {
+	KeyGroup   any    `json:"key_group,omitempty"`
+	Key        any    `json:"key"`
+	Difference string `json:"difference"`
 }
 
-func (v *verification) tryFindMissing(ctx context.Context, keys []string) (missing []string, _ error) {
-	items, err := v.remote.GetMany(ctx, keys, v.level)
-	for i, err := range splitBatchError(len(keys), err) {
-		switch {
-		case keys[i] == "", errors.Is(err, kvstore.ErrKeyTooLarge), err == nil && !items[i].Found():
-			missing = append(missing, keys[i])
-		case err != nil:
-			return nil, err
+// compare runs the comparison, and writes the file of --differences, if any.
+func (v *verification) compare(ctx context.Context, server *rediscopy.Client, o rediscopy.CompareOptions) (*rediscopy.Comparison, error) {
+	var result *rediscopy.Comparison
+	compareTo := func(file io.Writer) (err error) {
+		w := bufio.NewWriter(file)
+		lines := json.NewEncoder(w)
+		lines.SetEscapeHTML(false)
+		o.OnDifference = func(kind rediscopy.Difference, key string) {
+			name := records.Record{Key: key}.JSONObject()
+			// Flush returns the error of a failed write.
+			_ = lines.Encode(differenceLine{name.Group, name.Key, differenceNames[kind].field})
+		}
+		if result, err = server.Compare(ctx, o); err != nil {
+			return err
+		}
+		return w.Flush()
+	}
+	var err error
+	switch name := v.flags.differencesFile; {
+	case name == "":
+		err = compareTo(io.Discard)
+	case isStandardOutput(name):
+		err = compareTo(v.out.stdout)
+	default:
+		err = replaceFile(name, compareTo)
+	}
+	return result, err
+}
+
+// findMissing returns those of the keys that the cluster does not have.
+func (v *verification) findMissing(ctx context.Context, keys []string) (missing []string, _ error) {
+	items, err := getItems(ctx, v.remote, v.out, v.level, keys)
+	for _, it := range items {
+		if !it.Found() {
+			missing = append(missing, it.Key)
 		}
 	}
-	return missing, nil
+	return missing, err
+}
+
+// suggestFlags names the flags that may account for the differences, or list them.
+func (v *verification) suggestFlags(result *rediscopy.Comparison, o *rediscopy.CompareOptions) {
+	for _, a := range v.flags.offered {
+		if !o.Allowed[a] && result.Differences[a.Excuses(o.IsExport)].Count > 0 {
+			v.out.notef("if you expect %s, add --%s", allowanceNames[a].keys, allowanceNames[a].flag)
+		}
+	}
+	if !o.IsExport && result.Differences[rediscopy.DifferentExpiry].Count > 0 {
+		v.out.notef("if you imported only some keys with --ttl, give that --ttl, and their prefix as --ttl-prefix")
+	}
+	if result.Different() > 0 && v.flags.differencesFile == "" {
+		v.out.notef("--differences FILE lists all differing keys, and a copy with --keys-from FILE copies just those")
+	}
 }
 
 // report prints the result, and returns an error if the two sides differ.
 func (v *verification) report(result *rediscopy.Comparison) error {
-	printNotes(v.out, result.Notes)
 	if result.LeftOut > 0 {
 		v.out.notef("%s of locks or groups in kvstore are left out, because a copy does not include them", countOf(result.LeftOut, "key"))
 	}
 	data := jsonObject{"equal": result.Equal, "different": result.Different()}
 	text := ""
+	allowed := 0
+	for a, keys := range result.Allowed {
+		allowed += keys.Count
+		if keys.Count > 0 {
+			examples := strings.Join(quoteExampleKeys(keys.Examples), ", ")
+			text += fmt.Sprintf("%d allowed by --%s; for example %s\n", keys.Count, allowanceNames[a].flag, examples)
+		}
+	}
 	for kind, keys := range result.Differences {
 		name := differenceNames[kind]
 		examples := quoteExampleKeys(keys.Examples)
@@ -110,8 +208,17 @@ func (v *verification) report(result *rediscopy.Comparison) error {
 		}
 	}
 	text += fmt.Sprintf("%d equal, %d different", result.Equal, result.Different())
-	if err := v.out.printResult(data, text); err != nil || result.Different() == 0 {
+	if allowed > 0 {
+		data["allowed"] = allowed
+		text += fmt.Sprintf(", %d allowed", allowed)
+	}
+	if isStandardOutput(v.flags.differencesFile) {
+		v.out.printToStderr(data, text)
+	} else if err := v.out.printResult(data, text); err != nil {
 		return err
+	}
+	if result.Different() == 0 {
+		return nil
 	}
 	return exitf(exitDamaged, "Redis and kvstore differ; if a program still writes to either, stop it and compare again")
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/internal/secret"
 )
 
@@ -54,6 +55,8 @@ func (c *config) warnIneffectiveSettings(flags *pflag.FlagSet) {
 			// Do not warn about the --second-* flags, which are normally empty except while a token is rotated.
 		case g.value == "" && (variable || flags.Changed(g.flag)):
 			c.warnf("--%s is given, but empty, so the node runs without it", g.flag)
+		case settings.SecretEncodingWarning(g.flag, g.value) != "":
+			// A line ending in UTF-16 looks like a second line, but the encoding has its own warning.
 		case strings.HasSuffix(g.flag, "token") && strings.Contains(secret.Bare(g.value), "\n"):
 			c.warnf("--%s has several lines, which are one token that HTTP cannot carry; give a second token as --second-%[1]s", g.flag)
 		}

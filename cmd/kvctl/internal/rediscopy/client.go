@@ -36,8 +36,11 @@ func init() { logging.Disable() }
 type Client struct {
 	// AllowStaleReplica makes CheckReplica warn instead of failing.
 	AllowStaleReplica bool
+	// Now returns the time by which kvstore expires keys. It converts their expiries to and from the TTLs of Redis.
+	Now func() time.Time
 
 	endpoint Endpoint
+	options  *redis.UniversalOptions
 	// redis is a *redis.Client or a *redis.ClusterClient.
 	redis redis.UniversalClient
 	// isReplica is set if the server called itself a replica when the client connected.
@@ -55,7 +58,7 @@ func Dial(ctx context.Context, e Endpoint, tlsConfig *tls.Config, timeout time.D
 		Protocol: 2, DisableIdentity: true,
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	}
-	c := &Client{endpoint: e, redis: redis.NewClient(options.Simple())}
+	c := &Client{Now: time.Now, endpoint: e, options: options, redis: redis.NewClient(options.Simple())}
 	isCluster, err := c.detectCluster(ctx)
 	if err == nil && !isCluster {
 		return c, nil

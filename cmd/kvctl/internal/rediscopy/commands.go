@@ -24,11 +24,11 @@ var toolCommands = strings.Fields(`
 	acl bgrewriteaof bgsave commandlog debug failover hpttl lastsave latency lolwut memory migrate module monitor
 	object psync replconf replicaof reset restore-asking role save shutdown slaveof slowlog sync`)
 
-// checkCommands names the commands that the server has executed and that may fail in kvstore.
-func (c *Client) checkCommands(ctx context.Context) (notes []string) {
+// countCalls returns how often the server, or all primaries of a cluster, have executed each command.
+func (c *Client) countCalls(ctx context.Context) (map[string]int64, error) {
 	servers, err := c.readInfo(ctx, "commandstats")
 	if err != nil {
-		return []string{notChecked("whether programs use commands that kvstore lacks", err)}
+		return nil, err
 	}
 	calls := map[string]int64{}
 	for _, info := range servers {
@@ -38,6 +38,15 @@ func (c *Client) checkCommands(ctx context.Context) (notes []string) {
 				calls[strings.ToLower(name)] += n
 			}
 		}
+	}
+	return calls, nil
+}
+
+// checkCommands names the commands that the server has executed and that may fail in kvstore.
+func (c *Client) checkCommands(ctx context.Context) (notes []string) {
+	calls, err := c.countCalls(ctx)
+	if err != nil {
+		return []string{notChecked("whether programs use commands that kvstore lacks", err)}
 	}
 	var lacking []string
 	for _, name := range slices.Sorted(maps.Keys(calls)) {

@@ -13,7 +13,6 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"example.com/kvstore"
-	"example.com/kvstore/cmd/kvctl/internal/records"
 )
 
 const (
@@ -42,8 +41,11 @@ type CompareOptions struct {
 	ReadOptions
 	// IsExport is set if kvstore was the source. Keys in groups then count as missing from Redis.
 	IsExport bool
-	// DefaultTTL is the TTL that an import gave to the keys without an expiry, or 0.
-	DefaultTTL time.Duration
+	// DefaultTTL returns the TTL that an import gives to a key without an expiry, or 0. It is nil for an export.
+	DefaultTTL func(key string) time.Duration
+	// ImportLimits are the sizes beyond which an import has refused keys.
+	ImportLimits Limits
+	Allowed      Allowances
 
 	// Items iterates over the keys in kvstore that begin with Prefix.
 	Items iter.Seq2[kvstore.Item, error]
@@ -51,6 +53,8 @@ type CompareOptions struct {
 	FindMissing func(ctx context.Context, keys []string) ([]string, error)
 	// Progress receives the number of keys of one side that have been compared.
 	Progress func(side string, keys int)
+	// OnDifference receives each key that differs.
+	OnDifference func(kind Difference, key string)
 }
 
 // A Comparison is the result of Compare.
@@ -60,6 +64,8 @@ type Comparison struct {
 	// LeftOut counts the keys of locks and groups that are not part of the copy.
 	LeftOut     int
 	Differences [NotCompared + 1]Tally
+	// Allowed counts the keys that would be differences without each Allowance.
+	Allowed [Missing + 1]Tally
 }
 
 // Different returns the number of keys with any difference.
@@ -76,6 +82,8 @@ type comparer struct {
 	client *Client
 	reader *reader
 	result Comparison
+	// otherDatabases is nil unless InOtherDatabase is allowed.
+	otherDatabases []*redis.Client
 
 	// batch holds the items whose keys are about to be read from Redis.
 	batch map[string]kvstore.Item
@@ -93,6 +101,13 @@ func (c *Client) Compare(ctx context.Context, o CompareOptions) (*Comparison, er
 		CompareOptions: o, client: c,
 		batch: map[string]kvstore.Item{}, largeKeys: map[string]bool{}, maxValueBytes: smallValueBytes,
 	}
+	writesBefore := c.countWrites(ctx)
+	if o.Allowed[InOtherDatabase] {
+		p.otherDatabases = c.openOtherDatabases(ctx)
+	}
+	for _, database := range p.otherDatabases {
+		defer database.Close()
+	}
 	p.reader = c.newReader(ctx, o.ReadOptions, &p.result.Findings, p.compareResults)
 	if err := p.compareItems(ctx); err != nil {
 		return nil, err
@@ -100,6 +115,7 @@ func (c *Client) Compare(ctx context.Context, o CompareOptions) (*Comparison, er
 	if err := p.findKeysOnlyInRedis(ctx); err != nil {
 		return nil, err
 	}
+	p.result.Notes = append(p.result.Notes, describeWritesBetween(writesBefore, c.countWrites(ctx))...)
 	_, err := c.CheckReplica(ctx)
 	return &p.result, err
 }
@@ -146,16 +162,20 @@ func (p *comparer) compareBatch(ctx context.Context) error {
 		return p.client.explain(err)
 	}
 	// compareResults has removed the keys that Redis has.
+	var onlyInKVStore []string
 	for key, it := range p.batch {
-		switch {
+		switch entry, unfit := NewEntry(it); {
 		case p.isLeftOut(it):
 			p.result.LeftOut++
-		case !expiresSoon(it.Expires) && !isEmptyCollection(it):
-			p.result.Differences[OnlyInKVStore].Add(key)
+		case p.expiresSoon(it.Expires), unfit == nil && entry.isEmptyCollection():
+		case unfit != nil && p.IsExport && p.Allowed[Refused]:
+			p.result.Allowed[Refused].Add(key)
+		default:
+			onlyInKVStore = append(onlyInKVStore, key)
 		}
 	}
 	clear(p.batch)
-	return nil
+	return p.client.explain(p.addKeysOnlyInKVStore(ctx, onlyInKVStore))
 }
 
 func (p *comparer) isLeftOut(it kvstore.Item) bool {
@@ -166,16 +186,16 @@ func (p *comparer) isLeftOut(it kvstore.Item) bool {
 // compareResults compares what the reader has found in Redis with the items in p.batch, and removes those items.
 func (p *comparer) compareResults(results []result) {
 	for _, r := range results {
-		key := r.record.Key
-		if refusal, ok := r.err.(*records.Refusal); ok {
-			key = refusal.Key
-		}
+		key := r.key()
 		if r.reason == errKeyDenied && p.isLeftOut(p.batch[key]) {
 			continue
 		}
-		if kind, differs := p.findDifference(p.batch[key], r); differs {
-			p.result.Differences[kind].Add(key)
-		} else {
+		switch kind, differs := p.findDifference(p.batch[key], r); {
+		case r.reason == errKeyDenied && p.IsExport && p.Allowed[Refused]:
+			p.result.Allowed[Refused].Add(key)
+		case differs:
+			p.addDifference(kind, key)
+		default:
 			p.result.Equal++
 		}
 		delete(p.batch, key)
@@ -202,7 +222,7 @@ func (p *comparer) findDifference(it kvstore.Item, r result) (_ Difference, diff
 			return DifferentValue, true
 		}
 	}
-	return DifferentExpiry, !p.isSameExpiry(it.Expires, r.record.Expires)
+	return DifferentExpiry, !p.isSameExpiry(it.Key, it.Expires, r.record.Expires)
 }
 
 // argumentText returns an argument of a command as Redis receives it.
@@ -213,25 +233,21 @@ func argumentText(arg any) string {
 	return fmt.Sprint(arg)
 }
 
-func (p *comparer) isSameExpiry(ours, theirs time.Time) bool {
+func (p *comparer) isSameExpiry(key string, ours, theirs time.Time) bool {
 	// An import shortens a TTL to the longest time.Duration, which is 292 years.
 	const veryLong = 200 * 365 * 24 * time.Hour
-	if theirs.IsZero() && p.DefaultTTL != 0 {
-		return !ours.IsZero() && time.Until(ours)-expiryTolerance <= p.DefaultTTL
+	if theirs.IsZero() && !p.IsExport && p.DefaultTTL(key) != 0 {
+		return !ours.IsZero() && p.timeUntil(ours)-expiryTolerance <= p.DefaultTTL(key)
 	}
-	return ours.Sub(theirs).Abs() <= expiryTolerance || min(time.Until(ours), time.Until(theirs)) > veryLong
+	return ours.Sub(theirs).Abs() <= expiryTolerance || min(p.timeUntil(ours), p.timeUntil(theirs)) > veryLong
 }
 
 // expiresSoon reports whether a faithful copy of a key with this expiry may have expired already.
-func expiresSoon(expires time.Time) bool {
-	return !expires.IsZero() && time.Until(expires) <= expiryTolerance
+func (p *comparer) expiresSoon(expires time.Time) bool {
+	return !expires.IsZero() && p.timeUntil(expires) <= expiryTolerance
 }
 
-// isEmptyCollection reports whether the item is an empty set or map, which is a missing key in Redis.
-func isEmptyCollection(it kvstore.Item) bool {
-	e, err := NewEntry(it)
-	return err == nil && len(e.command) == 2
-}
+func (p *comparer) timeUntil(t time.Time) time.Duration { return t.Sub(p.client.Now()) }
 
 // findKeysOnlyInRedis looks up each key of Redis in kvstore.
 func (p *comparer) findKeysOnlyInRedis(ctx context.Context) error {
@@ -257,19 +273,16 @@ func (p *comparer) findKeysOnlyInRedis(ctx context.Context) error {
 
 // countUnexpiredKeys counts the keys as being only in Redis, unless they have expired or are about to.
 func (p *comparer) countUnexpiredKeys(ctx context.Context, keys []string) error {
-	pipe := p.client.redis.Pipeline()
-	replies := make([]*redis.Cmd, len(keys))
-	for i, key := range keys {
-		replies[i] = pipe.Do(ctx, "pttl", key)
-	}
-	if err := execPipeline(ctx, pipe); err != nil {
+	replies, err := readTTLs(ctx, p.client.redis, keys)
+	if err != nil {
 		return err
 	}
+	var unexpired []string
 	for i, key := range keys {
 		const noExpiry = -1
 		if ttl, err := replies[i].Int64(); err != nil || ttl == noExpiry || ttl > expiryTolerance.Milliseconds() {
-			p.result.Differences[OnlyInRedis].Add(key)
+			unexpired = append(unexpired, key)
 		}
 	}
-	return nil
+	return p.addKeysOnlyInRedis(ctx, unexpired)
 }

@@ -75,18 +75,20 @@ func NewEntry(it kvstore.Item) (Entry, error) {
 	return e, nil
 }
 
+// isEmptyCollection reports whether the entry is an empty set or hash, which is a missing key in Redis.
+func (e Entry) isEmptyCollection() bool { return len(e.command) == 2 }
+
 // commands returns the commands that replace the key in Redis. If there are several, they must run as a transaction.
 // The expiry is sent as a duration, so that the server's clock does not matter.
-func (e Entry) commands() [][]any {
-	ttl := max(e.expires.UnixMilli()-time.Now().UnixMilli(), 1)
+func (e Entry) commands(now time.Time) [][]any {
+	ttl := max(e.expires.UnixMilli()-now.UnixMilli(), 1)
 	isString := e.command[0] == "set"
 	switch {
 	case isString && e.expires.IsZero():
 		return [][]any{e.command}
 	case isString:
 		return [][]any{append(e.command, "px", ttl)}
-	case len(e.command) == 2:
-		// In Redis, an empty set or hash is a missing key.
+	case e.isEmptyCollection():
 		return [][]any{{"del", e.key}}
 	case e.expires.IsZero():
 		return [][]any{{"del", e.key}, e.command}

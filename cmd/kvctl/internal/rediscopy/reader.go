@@ -26,6 +26,8 @@ const (
 	ttlOfMissingKey = -2
 )
 
+var errKeepsChanging = errors.New("the key kept changing while it was read; run the import again")
+
 // readCommands maps each supported type to the commands that return a value's length and its content.
 var readCommands = map[string]struct{ length, content string }{
 	"string": {"strlen", "get"},
@@ -38,6 +40,7 @@ var readCommands = map[string]struct{ length, content string }{
 type reader struct {
 	redis  redis.UniversalClient
 	limits Limits
+	now    func() time.Time
 	emit   func([]result)
 	found  *Findings
 	// checksFields is set if the reader asks each hash whether its fields expire.
@@ -61,7 +64,8 @@ type key struct {
 }
 
 func (c *Client) newReader(ctx context.Context, o ReadOptions, found *Findings, emit func([]result)) *reader {
-	return &reader{redis: c.redis, limits: o.Limits, emit: emit, found: found, checksFields: c.shouldCheckFields(ctx, o, found)}
+	checksFields := c.shouldCheckFields(ctx, o, found)
+	return &reader{redis: c.redis, limits: o.Limits, now: c.Now, emit: emit, found: found, checksFields: checksFields}
 }
 
 func (r *reader) readKeys(ctx context.Context, names []string) error {
@@ -84,7 +88,7 @@ func (r *reader) readKeys(ctx context.Context, names []string) error {
 		r.retry = nil
 	}
 	for _, k := range keys {
-		r.refuse(k, errors.New("the key kept changing while it was read; run the import again"))
+		r.refuse(k, errKeepsChanging)
 	}
 	r.flush()
 	return nil
@@ -194,7 +198,7 @@ func (r *reader) readValues(ctx context.Context, keys []key) error {
 		read.ttl = redis.NewIntCmd(ctx, "pttl", k.name)
 		pipe.Process(ctx, read.ttl)
 	}
-	sent := time.Now()
+	sent := r.now()
 	if err := execPipeline(ctx, pipe); err != nil {
 		return err
 	}

@@ -25,6 +25,8 @@ var globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`
 // ReadOptions says which keys to read, and which of them to refuse.
 type ReadOptions struct {
 	Prefix string
+	// Keys, if set, lists the keys that Records reads instead of scanning. It may yield a *records.Refusal and go on.
+	Keys   iter.Seq2[string, error]
 	Limits Limits
 	// DropFieldExpiry accepts hashes whose fields have their own expiries.
 	DropFieldExpiry bool
@@ -61,7 +63,12 @@ func (c *Client) Records(ctx context.Context, o ReadOptions, found *Findings) it
 		go func() {
 			defer close(chunks)
 			r := c.newReader(ctx, o, found, func(chunk []result) { chunks <- chunk })
-			err := c.explain(c.scan(ctx, o.Prefix, r.readKeys))
+			var err error
+			if o.Keys != nil {
+				err = c.readListedKeys(ctx, r, o.Keys)
+			} else {
+				err = c.explain(c.scan(ctx, o.Prefix, r.readKeys))
+			}
 			if err == nil {
 				// A replica may have lost its link during the scan.
 				_, err = c.CheckReplica(ctx)
@@ -83,6 +90,30 @@ func (c *Client) Records(ctx context.Context, o ReadOptions, found *Findings) it
 			}
 		}
 	}
+}
+
+func (c *Client) readListedKeys(ctx context.Context, r *reader, keys iter.Seq2[string, error]) error {
+	var page []string
+	for key, err := range keys {
+		switch _, isRefusal := err.(*records.Refusal); {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case isRefusal:
+			r.emit([]result{{err: err}})
+		case err != nil:
+			return err
+		default:
+			page = append(page, key)
+		}
+		if len(page) < scanCount {
+			continue
+		}
+		if err := r.readKeys(ctx, page); err != nil {
+			return c.explain(err)
+		}
+		page = page[:0]
+	}
+	return c.explain(r.readKeys(ctx, page))
 }
 
 // FindKey returns a key that begins with prefix, or "".

@@ -14,6 +14,7 @@ func (c *Client) Write(ctx context.Context, entries []Entry) (refused []*records
 	cluster, isCluster := c.redis.(*redis.ClusterClient)
 	pipes := map[redis.Cmdable]redis.Pipeliner{}
 	replies := make([][]*redis.Cmd, len(entries))
+	now := c.Now()
 	for i, e := range entries {
 		var node redis.Cmdable = c.redis
 		if isCluster {
@@ -25,7 +26,7 @@ func (c *Client) Write(ctx context.Context, entries []Entry) (refused []*records
 		if pipes[node] == nil {
 			pipes[node] = node.Pipeline()
 		}
-		commands := e.commands()
+		commands := e.commands(now)
 		if len(commands) > 1 {
 			// The library's own transactions would take one round trip for each key.
 			commands = slices.Concat([][]any{{"multi"}}, commands, [][]any{{"exec"}})
@@ -43,7 +44,7 @@ func (c *Client) Write(ctx context.Context, entries []Entry) (refused []*records
 			// The key's slot may have moved to another node. Retry with go-redis's TxPipeline, which follows
 			// redirections.
 			tx := cluster.TxPipeline()
-			enqueue(ctx, tx, e.commands())
+			enqueue(ctx, tx, e.commands(c.Now()))
 			_, err = tx.Exec(ctx)
 		}
 		if isKeyDenied(err) {
