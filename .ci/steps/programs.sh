@@ -4,9 +4,9 @@
 step_install() {
 	local sudo= package=prometheus
 	((EUID == 0)) || sudo=sudo
-	if ! { command -v curl redis-server redis-cli redis-benchmark | awk 'END {exit NR != 4}' && /usr/bin/python3 -c 'import redis, django_redis, cachelib, limits'; }; then
+	if ! { command -v curl jq redis-server redis-cli redis-benchmark | awk 'END {exit NR != 5}' && /usr/bin/python3 -c 'import redis, django_redis, cachelib, limits'; }; then
 		show $sudo apt-get update -qq
-		show $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends curl redis-server redis-tools \
+		show $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends curl jq redis-server redis-tools \
 			python3-redis python3-django python3-django-redis python3-cachelib python3-limits
 	fi
 	# Only this program is linked, because the package also has one named redis-server.

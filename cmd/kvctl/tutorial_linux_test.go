@@ -117,6 +117,9 @@ func runSteps(t *testing.T, steps []step) {
 // TestMigratingFromRedis follows docs/migrating-from-redis.md.
 func TestMigratingFromRedis(t *testing.T) {
 	t.Parallel()
+	if _, err := exec.LookPath("jq"); err != nil && os.Getenv("CI") == "" {
+		t.Skip("jq is not installed")
+	}
 	_, redisPort, _ := net.SplitHostPort(startRedis(t).Options().Addr)
 	db := listeningNode(t, kvstore.LastWriterWins)
 	addr, err := freeAddr()
