@@ -47,10 +47,11 @@ func TestErrorsNameTheEncodingOfASecret(t *testing.T) {
 	require.ErrorIs(t, err, ErrInvalid)
 	require.ErrorContains(t, err, "UTF-16")
 
-	// The node waits for a second member, as it would if the others rejected its key.
 	o.Listen = "127.0.0.1:0"
-	o.Seeds = []string{o.Listen}
-	o.Expect = 2
+	seed, err := Open("", &Options{Listen: o.Listen, ClusterKey: []byte(strings.Repeat("k", 32))})
+	require.NoError(t, err)
+	defer seed.Close()
+	o.Seeds = []string{seed.Addr()}
 	db, err := Open("", &o)
 	require.NoError(t, err)
 	defer db.Close()
