@@ -61,18 +61,14 @@ func TestCABundleWithAByteOrderMark(t *testing.T) {
 		server := httptest.NewTLSServer(m)
 		defer server.Close()
 		url := "s3://test/a?endpoint=" + server.URL
-		m.write("AWS_WEB_IDENTITY_TOKEN_FILE", "token")
+		profile := "[default]\nrole_arn = arn:profile\nweb_identity_token_file = " + m.write("TOKEN", "token")
 		t.Setenv("AWS_ENDPOINT_URL_STS", server.URL)
 		bundle := m.write("BUNDLE", "\ufeff"+string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})))
-		m.write("AWS_CONFIG_FILE", "[default]\nca_bundle = "+bundle)
-		_, err := loadSettings()
-		require.NoError(t, err)
+		m.write("AWS_CONFIG_FILE", profile+"\nca_bundle = "+bundle)
 		m.request(open(t, url))
 
-		m.write("AWS_CONFIG_FILE", "")
+		m.write("AWS_CONFIG_FILE", profile)
 		t.Setenv("AWS_CA_BUNDLE", bundle)
-		_, err = loadSettings()
-		require.NoError(t, err)
 		m.request(open(t, url))
 	})
 }
