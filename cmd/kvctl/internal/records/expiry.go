@@ -175,8 +175,10 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 		case isVague && isSmallNumber(text):
 			return fmt.Errorf("the field %q may hold a date or seconds; name it with --expiry-field for seconds, or give --expiry-field none", field.name)
 		case err != nil && isNamed && field.unit != 0:
-			return fmt.Errorf("the expiry is %.40q; use a time such as 2030-01-31T12:00:00Z, a Unix time, or a duration such as 90m", text)
-		case err != nil && isNamed, err != nil && !isThirdPartyExpiryField(field.name):
+			return fmt.Errorf("the expiry is %.40q; use a duration such as 90m, %s", text, namedExpiryForms)
+		case err != nil && isNamed:
+			return fmt.Errorf("the expiry is %.40q; use %s", text, namedExpiryForms)
+		case err != nil && !isThirdPartyExpiryField(field.name):
 			return err
 		case err != nil:
 			r.scanner.warn(fmt.Sprintf("the field %q is left out (an expiry must be a time with its zone, or a Unix time)", field.name))
@@ -203,6 +205,8 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 	}
 	return nil
 }
+
+const namedExpiryForms = "a date such as 2030-01-31, a time such as 2030-01-31T12:00:00Z, or a Unix time"
 
 // compactDateTime matches a date and time without separators, to the minute, second or millisecond. As a Unix time,
 // such a number lies centuries ahead. With ten digits, it may be a plausible Unix time.
