@@ -144,7 +144,7 @@ type importer struct {
 	// ttl applies to the keys that begin with one of ttlPrefixes or, if that is nil, to all keys.
 	ttl         time.Duration
 	ttlPrefixes []string
-	// now returns the nodes' time. It is nil in a dry run.
+	// now returns the nodes' time. If it is nil, this machine's clock applies.
 	now func() time.Time
 	// keepsSiblings is set if the cluster keeps concurrent values. A put then adds a sibling unless it names the
 	// version that it replaces.
@@ -374,7 +374,10 @@ func (im *importer) storeBatch(ctx context.Context, batch []records.Record) (err
 // fails, all later records for its key are retried too, so that the file's last value still wins.
 func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry []records.Record, cause error) {
 	var live []records.Record
-	now := im.now()
+	now := time.Now()
+	if im.now != nil {
+		now = im.now()
+	}
 	for _, r := range batch {
 		r.TTL = cmp.Or(r.TTL, im.defaultTTL(r.Key))
 		if !r.Expires.IsZero() {
