@@ -23,11 +23,11 @@ func TestEveryFlagGivenTwice(t *testing.T) {
 	}
 	type row struct{ kind, first, second, flags string }
 	table := []row{
-		{selector, "a", "b", "prefix group group-prefix key node file from cluster-id key-field value-field expiry-field check/dir"},
+		{selector, "a", "b", "prefix group group-prefix key node file from cluster-id key-field value-field expiry-field keys-from check/dir"},
 		{selector, "1h", "2h", "at before since until"},
 		{selector, version(1), version(2), "if-version replaces"},
-		{list, "a=1", "b=2", "add remove weight zone data-center"},
-		{setting, "a", "b", "addr after after-group cursor restore/dir cold-dir node-id cluster delimiter token admin-token archive-key " +
+		{list, "a=1", "b=2", "add remove weight zone data-center ttl-prefix"},
+		{setting, "a", "b", "addr differences after after-group cursor restore/dir cold-dir node-id cluster delimiter token admin-token archive-key " +
 			"second-archive-key tls-ca tls-cert tls-key redis-user redis-password redis-tls-ca redis-tls-cert redis-tls-key"},
 		{setting, "go.mod", ".gitignore", "token-file admin-token-file archive-key-file second-archive-key-file redis-password-file"},
 		{setting, "1", "2", "limit keep replicas held-exit-code callers keys value-bytes max-key-bytes max-value-bytes"},
