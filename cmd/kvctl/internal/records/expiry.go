@@ -188,8 +188,9 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 				"(if 0 means that it is about to expire, as in Redis, write -2)", withArticle(field.name)))
 			continue
 		case isNamed && !expires.IsZero() && compactDateTime.MatchString(text):
-			r.scanner.warn(fmt.Sprintf("the number in the field %.40q looks like a date and time, but is read as a Unix time, "+
-				"which is centuries away (write a date as 2030-01-31T12:00:00Z)", r.options.ExpiryField))
+			// Strict mode accepts the number too, because a far date that stands for "never" works either way.
+			r.reportAssumptionOnce(fmt.Sprintf("warning: the number in the field %.40q looks like a date and time, but is read "+
+				"as a Unix time, which is far from that date (write a date as 2030-01-31T12:00:00Z)", r.options.ExpiryField))
 		case isNamed && ttl != 0 && field.unit == time.Second && strings.Trim(text, "0123456789.") == "":
 			r.reportAssumptionOnce(fmt.Sprintf("the number in the field %.40q is read as seconds from now, not as days or a date",
 				r.options.ExpiryField))
@@ -208,9 +209,9 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 
 const namedExpiryForms = "a date such as 2030-01-31, a time such as 2030-01-31T12:00:00Z, or a Unix time"
 
-// compactDateTime matches a date and time without separators, to the minute, second or millisecond. As a Unix time,
-// such a number lies centuries ahead. With ten digits, it may be a plausible Unix time.
-var compactDateTime = regexp.MustCompile(`^((19|2\d)\d\d|9999)(\d{8}|\d{10}|\d{13})(\.\d*)?$`)
+// compactDateTime matches a date and time without separators, to the minute, second or millisecond. With ten digits,
+// such a number may be a plausible Unix time. The month may be 00 after a spreadsheet has rounded the number.
+var compactDateTime = regexp.MustCompile(`^((19|20|21)\d\d|2999|9999)(0\d|1[0-2])(\d{6}|\d{8}|\d{11})(\.\d*)?$`)
 
 // normalizeNamedExpiry rewrites the forms in which databases export a column of dates. Only Options.ExpiryField
 // accepts them, because in another field they may be application data.

@@ -139,10 +139,12 @@ func TestExpiryFieldReadsDatabaseExports(t *testing.T) {
 		for value, isSuspect := range map[string]bool{
 			"20200304120000": true, "20200304120000123": true, "2.02003E+13": true, "99991231235959": true,
 			"2020030412": false, "2020030412000": false, "2020030412000000": false,
+			"253402300799": false, "99999999999999": false,
 		} {
 			for _, text := range userTables(field, value) {
 				notes := ""
-				_, err := readFirst(text, Options{KeyField: "id", ValueField: "name", ExpiryField: field, Note: func(s string) { notes += s }})
+				o := Options{KeyField: "id", ValueField: "name", ExpiryField: field, Strict: true, Note: func(s string) { notes += s }}
+				_, err := readFirst(text, o)
 				require.NoError(t, err, text)
 				require.Equal(t, isSuspect, strings.Contains(notes, "looks like a date"), text)
 			}
