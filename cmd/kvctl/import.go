@@ -77,7 +77,7 @@ with a warning, unless --strict refuses them.
 			}
 			v := verification{remote: r, out: out, level: *level, flags: verify}
 			return v.run(ctx, source.connection, name, rediscopy.CompareOptions{
-				ReadOptions: source.ReadOptions, DefaultTTL: im.defaultTTL, ImportLimits: source.limitsOr(defaultLimits),
+				ReadOptions: source.ReadOptions, DefaultTTL: im.defaultTTL, ImportLimits: source.limitsOr(highestLimits),
 			})
 		}
 		// Without a reading, the clock is this machine's, which matters only if that is wrong and the file has expiries.

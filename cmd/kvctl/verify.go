@@ -176,6 +176,11 @@ func (v *verification) suggestFlags(result *rediscopy.Comparison, o *rediscopy.C
 			v.out.notef("if you expect %s, add --%s", allowanceNames[a].keys, allowanceNames[a].flag)
 		}
 	}
+	if o.Allowed[rediscopy.Refused] && o.ImportLimits == highestLimits && result.Differences[rediscopy.OnlyInRedis].Count > 0 {
+		// The nodes do not report their limits, and a guess that is too low would hide a missing key.
+		v.out.notef("if the import refused keys for their size, give the nodes' limits, which by default are "+
+			"--max-key-bytes %d --max-value-bytes %d", defaultLimits.KeyBytes, defaultLimits.ValueBytes)
+	}
 	if !o.IsExport && result.Differences[rediscopy.DifferentExpiry].Count > 0 {
 		v.out.notef("if you imported only some keys with --ttl, give that --ttl, and their prefix as --ttl-prefix")
 	}

@@ -214,6 +214,15 @@ func TestRedisVerifyAfterImportRecipes(t *testing.T) {
 	require.Regexp(t, `(?s)1 only in Redis; for example "new".*"logged out".*expiry; for example "n".*3 different`, verify(exitDamaged, flags...))
 }
 
+func TestRedisVerifyDoesNotGuessTheNodesLimits(t *testing.T) {
+	t.Parallel()
+	server := startRedis(t)
+	db := openNodeWith(t, kvstore.Options{MaxValueBytes: 2 * defaultLimits.ValueBytes})
+	redisDo(t, server, "set", "large", strings.Repeat("x", defaultLimits.ValueBytes+1))
+	text := runTransfer(t, db, exitDamaged, "import", redisURL(server), "--verify", "--allow-refused")
+	require.Regexp(t, "(?s)give the nodes' limits.*1 only in Redis", text)
+}
+
 func TestRedisVerifyAfterExportRecipes(t *testing.T) {
 	t.Parallel()
 	server := startRedis(t)
