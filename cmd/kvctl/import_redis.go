@@ -97,7 +97,7 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 		im.out.notef("not checked: whether kvstore has keys that the import would replace; --verify compares both sides")
 	}
 	printNotes(im.out, append(source.CheckSource(ctx), copyCaveat))
-	if im.ttl != 0 && s.Prefix == "" && s.ttlPrefixes == nil {
+	if s.Prefix == "" && im.defaultTTL("") != 0 {
 		im.out.notef("warning: --ttl makes every key expire that has no expiry, even a counter; limit it with --prefix or --ttl-prefix")
 	}
 	s.Limits = limits

@@ -223,6 +223,15 @@ func TestRedisVerifyDoesNotGuessTheNodesLimits(t *testing.T) {
 	require.Regexp(t, "(?s)give the nodes' limits.*1 only in Redis", text)
 }
 
+func TestRedisImportWarnsOfATTLForEveryKey(t *testing.T) {
+	t.Parallel()
+	url := redisURL(startRedis(t))
+	for prefix, warns := range map[string]bool{"": true, "cache:": false} {
+		text := runKvctlWithEnv(t, 0, nil, "import", url, "--dry-run", "--ttl", "1h", "--ttl-prefix", prefix)
+		require.Equal(t, warns, strings.Contains(text, "makes every key expire"), text)
+	}
+}
+
 func TestRedisVerifyAfterExportRecipes(t *testing.T) {
 	t.Parallel()
 	server := startRedis(t)
