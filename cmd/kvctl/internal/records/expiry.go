@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -152,6 +153,9 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 	used := ""
 	for _, field := range fields {
 		text := normalizeInteger(strings.TrimSpace(f[field.name]))
+		if isNamed {
+			text = r.normalizeNamedExpiry(text)
+		}
 		if text == "" || text == "-1" {
 			// Redis reports -1 for a key that does not expire.
 			continue
@@ -160,7 +164,7 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 			r.scanner.warn(fmt.Sprintf("the %s is left out where %s is given too", field.name, used))
 			continue
 		}
-		if isThirdPartyExpiryField(field.name) && lacksZone(text) {
+		if (isNamed || isThirdPartyExpiryField(field.name)) && lacksZone(text) {
 			// SQL databases write such times. An expiry that is some hours off is better than none.
 			r.scanner.warn(fmt.Sprintf("the field %q has no time zone, so UTC is assumed", cmp.Or(r.options.ExpiryField, field.name)))
 			text += "Z"
@@ -171,16 +175,22 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 		case isVague && isSmallNumber(text):
 			return fmt.Errorf("the field %q may hold a date or seconds; name it with --expiry-field for seconds, or give --expiry-field none", field.name)
 		case err != nil && isNamed && field.unit != 0:
-			return fmt.Errorf("the expiry is %.40q; use a time such as 2030-01-31T12:00:00Z, a Unix time, or a duration such as 90m", text)
-		case err != nil && isNamed, err != nil && !isThirdPartyExpiryField(field.name):
+			return fmt.Errorf("the expiry is %.40q; use a duration such as 90m, %s", text, namedExpiryForms)
+		case err != nil && isNamed:
+			return fmt.Errorf("the expiry is %.40q; use %s", text, namedExpiryForms)
+		case err != nil && !isThirdPartyExpiryField(field.name):
 			return err
 		case err != nil:
 			r.scanner.warn(fmt.Sprintf("the field %q is left out (an expiry must be a time with its zone, or a Unix time)", field.name))
 			continue
 		case expires.IsZero() && ttl == 0:
-			r.scanner.warn(fmt.Sprintf("a %s of 0 is left out, so the record does not expire by it "+
-				"(if 0 means that it is about to expire, as in Redis, write -2)", field.name))
+			r.scanner.warn(fmt.Sprintf("%s of 0 is left out, so the record does not expire by it "+
+				"(if 0 means that it is about to expire, as in Redis, write -2)", withArticle(field.name)))
 			continue
+		case isNamed && !expires.IsZero() && compactDateTime.MatchString(text):
+			// Strict mode accepts the number too, because a far date that stands for "never" works either way.
+			r.reportAssumptionOnce(fmt.Sprintf("warning: the number in the field %.40q looks like a date and time, but is read "+
+				"as a Unix time, which is far from that date (write a date as 2030-01-31T12:00:00Z)", r.options.ExpiryField))
 		case isNamed && ttl != 0 && field.unit == time.Second && strings.Trim(text, "0123456789.") == "":
 			r.reportAssumptionOnce(fmt.Sprintf("the number in the field %.40q is read as seconds from now, not as days or a date",
 				r.options.ExpiryField))
@@ -195,6 +205,35 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 		rec.TTL = ttl
 	}
 	return nil
+}
+
+const namedExpiryForms = "a date such as 2030-01-31, a time such as 2030-01-31T12:00:00Z, or a Unix time"
+
+// compactDateTime matches a date and time without separators, to the minute, second or millisecond. With ten digits,
+// such a number may be a plausible Unix time. The month may be 00 after a spreadsheet has rounded the number.
+var compactDateTime = regexp.MustCompile(`^((19|20|21)\d\d|2999|9999)(0\d|1[0-2])(\d{6}|\d{8}|\d{11})(\.\d*)?$`)
+
+// normalizeNamedExpiry rewrites the forms in which databases export a column of dates. Only Options.ExpiryField
+// accepts them, because in another field they may be application data.
+func (r *Reader) normalizeNamedExpiry(text string) string {
+	switch strings.ToLower(text) {
+	case "null", `\n`, "infinity", "+infinity":
+		return ""
+	case "-infinity":
+		return "-2"
+	}
+	if _, err := time.Parse(time.DateOnly, text); err != nil {
+		return text
+	}
+	r.reportAssumptionOnce(fmt.Sprintf("a date in the field %.40q is read as the start of that day in UTC", r.options.ExpiryField))
+	return text + "T00:00:00Z"
+}
+
+func withArticle(fieldName string) string {
+	if strings.HasPrefix(fieldName, "e") {
+		return "an " + fieldName
+	}
+	return "a " + fieldName
 }
 
 // isSmallNumber reports whether text is a number that is too small for a Unix time.
