@@ -32,16 +32,8 @@ type MemberHealth struct {
 // health has one entry per member. archiveMayLag is true if the backup archive may be far behind the cluster's
 // data. Some advice requires querying the members, and is given only if mayPoll is set.
 func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag, mayPoll bool) error {
-	s := &memberStatuses{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
-		archives: m.cluster.HasArchive(), archiveMayLag: archiveMayLag}
-	for i, member := range health {
-		s.replies[i].Incomplete = member.Incomplete
-		if member.Answers {
-			s.epochs[i] = v.Number
-		} else if member.Replacement {
-			s.replaced = append(s.replaced, v.Nodes[i].ID)
-		}
-	}
+	s := m.statusesFromHealth(v, health)
+	s.archiveMayLag = archiveMayLag
 	advice := s.forcedRecoveryAdvice()
 	if mayPoll {
 		advice = cmp.Or(m.dataLossAdvice(ctx, s), advice)
@@ -58,6 +50,20 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 	}
 	return cmp.Or(s.withLinkOutageWarning(s.memberRemovalAdvice()), m.ownerPolicyMismatchWarning(v), s.unnamedDataCentreWarning(),
 		s.misspeltDataCentreWarning(), s.undersizedDataCentresWarning())
+}
+
+func (m *Mover) statusesFromHealth(v *cluster.View, health []MemberHealth) *memberStatuses {
+	s := &memberStatuses{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
+		archives: m.cluster.HasArchive()}
+	for i, member := range health {
+		s.replies[i].Incomplete = member.Incomplete
+		if member.Answers {
+			s.epochs[i] = v.Number
+		} else if member.Replacement {
+			s.replaced = append(s.replaced, v.Nodes[i].ID)
+		}
+	}
+	return s
 }
 
 // missingMemberIDs returns the IDs of the members that did not answer, except those already removed by force.
@@ -171,13 +177,20 @@ func (m *Mover) dataLossAdvice(ctx context.Context, s *memberStatuses) error {
 	}
 	remedy := wording.Errorf("stop all members, make one node of their directories with {Restore|'kvctl restore --dir NEW DIR...'}, " +
 		"and add the others with empty directories")
+	if s.Alone() {
+		remedy = wording.Errorf("stop it and restore a backup, or keep what is left with " +
+			"{Restore and AllowPartial|'kvctl restore --allow-partial --dir NEW DIR'}")
+	}
 	switch {
 	case s.archiveMayLag:
 		remedy = wording.Errorf("%w; otherwise %w", errCheckArchive, remedy)
 	case s.archives:
 		remedy = wording.Errorf("%w; or else %w", errUseArchive, remedy)
 	}
-	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; %w", n, remedy)
+	if s.Alone() {
+		return wording.Errorf("the only member has lost data of %d partitions; %w", n, remedy)
+	}
+	return wording.Errorf("no owner has all of %d partitions, because each has lost data; %w", n, remedy)
 }
 
 // requestDataLossReports asks all members in which partitions they have lost data, and returns a function that

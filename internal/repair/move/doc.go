@@ -6,7 +6,7 @@
 //	         agreeing on configuration changes and format upgrades      agree.go
 //	         applying changed options; recovering from a lost majority  options.go, recover.go
 //	plan     estimating a change's replica count and the bytes to send  plan.go
-//	advise   what the operator should do about missing members          advice.go
+//	advise   what the operator should do about missing members          advice.go, outage.go
 //	poll     collecting each member's health and progress               poll.go
 //	drive    proposing the next step of a membership change             drive.go
 //	roles    choosing owners with package fleet; graceful shutdown      roles.go
