@@ -202,6 +202,7 @@ func (p *rolePlanner) checkReplaceable(member int) error {
 	answersInZone := func(j int) bool {
 		return p.members[j].Ready && p.Members[j].Zone == owner.Zone && p.Members[j].DataCenter == owner.DataCenter
 	}
+	isStandby := func(j int) bool { return !p.isOwner(j) && p.Members[j].DataCenter == owner.DataCenter }
 	holdsBack := func(j int) bool { return p.members[j].HeldBack && p.Members[j].DataCenter == owner.DataCenter }
 	switch {
 	case !p.canSpare(unavailable):
@@ -211,6 +212,8 @@ func (p *rolePlanner) checkReplaceable(member int) error {
 	case !p.anyMember(answersInZone):
 		return wording.Errorf("%s is not replaced while nobody in its %s answers; "+
 			"start an instance there, or if that is permanently gone, use {DB.Remove|'kvctl remove'}", owner.ID, describeLocation(owner))
+	case !p.isUnreachableByMajority(member, p.policy.ReplaceAfter) && !p.anyMember(isStandby):
+		return fmt.Errorf("%s does not answer, and there is no standby; start it again, or add an instance", owner.ID)
 	case !p.isUnreachableByMajority(member, p.policy.ReplaceAfter):
 		return fmt.Errorf("%s does not answer; a standby takes its place once most owners have missed it for %v",
 			owner.ID, p.policy.ReplaceAfter)
