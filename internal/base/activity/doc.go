@@ -3,6 +3,7 @@
 //	the busiest keys and groups              hotkeys.go
 //	slow and failed calls                    slowlog.go
 //	the number of recent failures            failures.go
+//	the share of calls that are too slow     slowshare.go
 //	scans that span several requests         scans.go
 //	what calls have waited for               waits.go
 //	names of keys, and who may see them      name.go
