@@ -121,7 +121,7 @@ var graph = map[string]edges{
 	"internal/strong":          {imports: []string{"internal/coord"}},
 	"internal/bridge":          {imports: part("internal/base/settings", "internal/base/access", "internal/base/socket", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
 	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology")},
-	"internal/inspect":         {imports: part("internal/coord/siblings", "lsm", "internal/cluster", "internal/repair/hints", "internal/repair", "internal/store"), tests: []string{"admin"}},
+	"internal/inspect":         {imports: part("internal/coord/siblings", "lsm", "internal/cluster", "internal/repair/hints", "internal/repair", "internal/store"), tests: []string{"admin", "autoscale"}},
 	"internal/inspect/limits":  {imports: part("internal/base/cgroup", "internal/base/pace", "lsm", "lsm/vfs")},
 	"internal/inspect/timing":  {imports: part("internal/bridge", "internal/coord", "internal/store")},
 	"internal/base/settings":   {imports: []string{"internal/base/filename", "lsm", "lsm/vfs"}},
@@ -136,7 +136,7 @@ var graph = map[string]edges{
 	"internal/serve":           {imports: part("crdt", "internal/base/buffers", "internal/base/access", "internal/coord/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
-	".": {imports: part("internal/base/cursor", "internal/base/filename", "internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
+	".": {imports: part("internal/base/cursor", "internal/base/release", "internal/base/filename", "internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
 		"internal/erase", "internal/inspect/timing", "internal/redishash", "internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.
