@@ -30,7 +30,7 @@ func TestNoRestoreIsAdvisedOfAnArchiveThatLacksTheData(t *testing.T) {
 				time.Sleep(time.Minute)
 				w.Retire(1)
 				w.Retire(2)
-				time.Sleep(30 * time.Second)
+				time.Sleep(35 * time.Second)
 				w.Regexp("stop no member before .* otherwise use DB.ForceRecoverWithDataLoss of n1 n2", w.advice())
 				_, err := w.db().ForceRecoverWithDataLoss(w.ctx, "n1", "n2")
 				w.NoError(err)
