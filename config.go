@@ -20,6 +20,7 @@ import (
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/outlet"
+	"example.com/kvstore/internal/base/release"
 	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
@@ -231,8 +232,36 @@ var sharedOptions = []struct {
 	{"ArchiveKeys", "{Archive.Keys|the archive's key}", (*Options).archiveKeyDigests},
 }
 
+// comparedSettings lists what is normally equal on all members, but may differ on purpose. The names are sent between
+// nodes and must not change.
+var comparedSettings = []struct {
+	name, wording string
+	// value returns "" if the setting has no effect on this node.
+	value func(*Options) string
+	// ifOmitted stands for the value of a member that does not send the setting. If it is empty, that member is skipped.
+	ifOmitted string
+}{
+	{"Version", "their version", func(*Options) string { return release.Version }, "v0.8.0 or older"},
+	{"Sync", "{Options.Sync|--sync}", (*Options).effectiveSyncPolicy, ""},
+	{"MaxKeyBytes", "{Options.MaxKeyBytes|--max-key-bytes}", func(o *Options) string { return fmt.Sprint(o.MaxKeyBytes) }, ""},
+	{"MaxValueBytes", "{Options.MaxValueBytes|--max-value-bytes}", func(o *Options) string { return fmt.Sprint(o.MaxValueBytes) }, ""},
+}
+
+// effectiveSyncPolicy returns the name of the sync policy, or "" for a proxy, which stores no data.
+func (o *Options) effectiveSyncPolicy() string {
+	if o.Proxy {
+		return ""
+	}
+	return o.Sync.String()
+}
+
 func (o *Options) clusterWideSettings() inspect.Settings {
 	all := inspect.Settings{}
+	for _, s := range comparedSettings {
+		if value := s.value(o); value != "" {
+			all[s.name] = []string{value}
+		}
+	}
 	for _, s := range sharedOptions {
 		if values := s.values(o); values != nil {
 			all[s.name] = values

@@ -195,7 +195,7 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 		db.watches.RegisterHandler()
 	}
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.newLoadGauges(), db.access.Sum)
-	db.inspect.AnnounceSettings(o.clusterWideSettings())
+	db.inspect.AnnounceSettings(o.clusterWideSettings(), o.Proxy)
 	db.clients = serve.New(life, db.cluster, clientHandler{db}, db.access)
 	return db.cluster.Listen()
 }
@@ -260,6 +260,7 @@ func (db *DB) Close() error {
 func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error {
 	db.waitAndLogIfSlow("calls of clients", db.clients.Drain)
 	if db.life.Calls.RefuseNewCalls() {
+		db.inspect.AnnounceClose()
 		if drainTimeout > 0 {
 			_, _ = run.Wait(db.life.Context(), run.Now().Add(drainTimeout), db.life.Calls.Drained)
 		}

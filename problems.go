@@ -1,16 +1,15 @@
 package kvstore
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"slices"
 	"strings"
 	"time"
 
 	"example.com/kvstore/internal/base/condition"
-	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/inspect"
 	"example.com/kvstore/internal/wording"
 )
@@ -46,6 +45,10 @@ const (
 )
 
 func (db *DB) startReportingProblems() {
+	if db.opts.TLS != nil && db.cluster.IsListening() {
+		host, _, _ := net.SplitHostPort(db.Addr()) // An address without a port has no name for a certificate to cover.
+		db.inspect.WatchCertificates(db.opts.TLS, host)
+	}
 	db.inspect.StartReportingProblems(inspect.ProblemSources{
 		Own:   func(reader wording.Reader) []condition.Condition { return db.ownProblems(db.collectOwnStatus(reader)) },
 		Local: func() []condition.Condition { return db.findProblems(db.collectStatus(db.life.Context(), localStatus)) },
@@ -60,22 +63,48 @@ func (db *DB) isStopping() bool { return db.move.IsStopping() || db.clients.IsDr
 
 // findProblems returns all problems that the report shows.
 func (db *DB) findProblems(r *statusReport) []condition.Condition {
-	s := &r.status
-	all := slices.Concat(db.ownProblems(r), r.otherSettings, s.sharedProblems())
+	all := slices.Concat(db.ownProblems(r), settingsProblems(r), r.status.sharedProblems(), db.inspect.FlappingProblems())
+	for i, c := range all {
+		if c.Name == "no-writes" {
+			all[i].Advice = r.withReplacementAdvice(c.Member, c.Advice)
+		}
+	}
 	for _, m := range r.members {
-		all = append(all, m.Problems...)
+		all = inspect.AppendRelayed(all, m.Problems)
 	}
+	if health := r.clusterHealth(); health != nil {
+		return slices.Concat(health.Problems(all), all, r.profiles.ZoneProblems(r.view))
+	}
+	return all
+}
+
+// clusterHealth returns nil while this node is not ready, because even healthy members may then appear unresponsive to it.
+func (r *statusReport) clusterHealth() *inspect.ClusterHealth {
+	s := &r.status
 	if !s.Ready || r.view == nil {
-		// While this node is not ready, even healthy members may appear unresponsive to it.
-		return all
+		return nil
 	}
-	health := inspect.ClusterHealth{View: r.view, Members: r.members, Trouble: r.trouble,
+	health := &inspect.ClusterHealth{View: r.view, Members: r.members, Trouble: r.trouble,
 		AtRisk: s.AtRisk, NoQuorum: s.NoQuorum, MissingReplicas: s.MissingReplicas}
 	if s.Change != nil {
 		health.Changing = true
 		health.Waiting = s.Change.Waiting
 	}
-	return append(health.Problems(all), all...)
+	return health
+}
+
+// withReplacementAdvice extends the advice for a member that takes no writes by the command that replaces it. It does not
+// if the quorum is lost, because the other members could not supply the data.
+func (r *statusReport) withReplacementAdvice(memberID string, advice error) error {
+	switch {
+	case r.view == nil || r.status.NoQuorum > 0:
+		return advice
+	case r.view.Policy.Owners > 0:
+		return wording.Errorf("%w. If the fault lasts, replace it: stop it, have a standby running, and use {DB.Remove of|'kvctl remove} %s{|'}",
+			advice, memberID)
+	}
+	return wording.Errorf("%w. If the fault lasts, replace it: stop it, use "+
+		"{DB.Change with Add of a new node and Remove of|'kvctl change --add NEW --remove} %s{|'}, and start the new node", advice, memberID)
 }
 
 // ownProblems returns the problems that other members can learn only from this node.
@@ -84,7 +113,8 @@ func (db *DB) ownProblems(r *statusReport) []condition.Condition {
 	if !r.status.Ready {
 		notReady = r.trouble
 	}
-	all := slices.Concat(db.inspect.ServingProblems(notReady), db.configurationProblems(), r.status.nodeProblems())
+	all := slices.Concat(db.inspect.ServingProblems(notReady), db.inspect.CertificateProblems(), db.configurationProblems(),
+		r.status.nodeProblems())
 	for i := range all {
 		all[i].Source = condition.Own
 	}
@@ -111,16 +141,25 @@ func (db *DB) configurationProblems() (all []condition.Condition) {
 	return all
 }
 
-// settingsMismatchWarnings returns a warning for each setting in which other members differ from this node.
-func (db *DB) settingsMismatchWarnings(ctx context.Context, v *cluster.View) (faults []condition.Condition) {
-	others := db.inspect.MismatchedSettings(ctx, v)
+// settingsProblems returns a problem for each setting in which the members differ.
+func settingsProblems(r *statusReport) (faults []condition.Condition) {
+	others := r.profiles.MismatchedSettings()
 	for _, s := range sharedOptions {
 		if ids := others[s.name]; ids != nil {
 			advice := wording.Errorf(s.wording+" is not the same at %s as at %s; restart those where it is wrong, one at a time, with the right one",
-				strings.Join(ids, ", "), db.store.Self.ID)
+				strings.Join(ids, ", "), r.status.NodeID)
 			name := wording.Of(s.wording)
 			faults = append(faults, condition.NewWarning("options", "the members differ in "+name,
 				"no difference is seen any more in "+name, advice))
+		}
+	}
+	for _, s := range comparedSettings {
+		if values := r.profiles.DescribeDifference(s.name, s.ifOmitted); values != "" {
+			advice := wording.Errorf("the members differ in "+s.wording+" (%s); unless that is intended, "+
+				"restart those that are wrong, one at a time, so that all agree", values)
+			name := wording.Of(s.wording)
+			c := condition.NewWarning("members-differ", "the members differ in "+name, "no difference is seen any more in "+name, advice)
+			faults = append(faults, c.WithLevel(slog.LevelInfo).WithUrgency(condition.Tolerable))
 		}
 	}
 	return faults
@@ -258,22 +297,28 @@ func (s Status) formatProblems() string {
 	for _, p := range problems {
 		if !shown[p.Advice] {
 			shown[p.Advice] = true
-			fmt.Fprintf(&b, "%s: %s\n", p.label(), p.Advice)
+			fmt.Fprintf(&b, "%s: %s\n", s.label(p), p.Advice)
 		}
 	}
 	return b.String()
 }
 
 // label returns the first word of the problem's line. Scripts search for these words, so each condition keeps its own.
-func (p Problem) label() string {
-	if p.Level < slog.LevelWarn && !p.Alerts {
+func (s Status) label(p Problem) string {
+	if p.Level < slog.LevelWarn && !p.Alerts && !s.isWarningOutsideDeploy(p) {
 		return "note"
 	}
 	switch p.Condition {
-	case "grants", "links", "no-writes", "slow-disk", "archive", "archive-behind", "limit", "backlog":
+	case "grants", "links", "no-writes", "slow-disk", "archive", "archive-behind", "limit", "backlog", "flapping", "calls-slow":
 		return "warning"
 	}
 	return "advice"
+}
+
+// isWarningOutsideDeploy reports whether only an announced stop can have given the problem the level Info.
+func (s Status) isWarningOutsideDeploy(p Problem) bool {
+	holdsDataOrVotes := func(m MemberStatus) bool { return m.ID == p.Member && (m.Partitions > 0 || (!m.Standby && !m.Joining)) }
+	return p.Condition == "change-blocked" || (p.Condition == "member-down" && slices.ContainsFunc(s.Members, holdsDataOrVotes))
 }
 
 // problemsOfOlderVersion reconstructs the list for a status from version 0.7.0 or older. It consists of the advice,

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -12,7 +11,6 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
-	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/base/usage"
@@ -172,11 +170,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	}
 	r := db.collectStatus(ctx, requestedStatus)
 	problems := db.findProblems(r)
-	for i, c := range problems {
-		if c.Urgency == condition.Routine && !db.inspect.IsPastGrace(c) {
-			problems[i].Level = slog.LevelInfo
-		}
-	}
+	db.inspect.LowerLevelsOfNormalOperation(problems, r.clusterHealth())
 	r.status.setProblems(problems, wording.For(ctx))
 	return r.status, nil
 }
@@ -200,9 +194,9 @@ type statusReport struct {
 	view   *cluster.View // nil before the node has joined
 	// trouble describes a problem with this node's readiness or with the membership, and how to fix it. It is nil
 	// if there is no such problem.
-	trouble       error
-	otherSettings []condition.Condition
-	members       []inspect.MemberStatus
+	trouble  error
+	profiles *inspect.Profiles // nil unless the members were asked for their settings
+	members  []inspect.MemberStatus
 }
 
 // collectOwnStatus returns the part of the status that describes only this node.
@@ -285,10 +279,35 @@ func (db *DB) collectStatus(ctx context.Context, mode statusQueryMode) *statusRe
 		ownerAnswers := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.Weight > 0 && !m.Silent })
 		archiveIsKnown := s.Archive.Enabled && db.cluster.Ready() && ownerAnswers
 		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
-		advice := db.move.OperatorAdvice(ctx, v, seen, archiveInDoubt, mode != localStatus)
+		advice := db.move.BriefOutageAdvice(v, seen, db.withoutRecentFaults(r, seen))
+		if advice == nil {
+			advice = db.move.OperatorAdvice(ctx, v, seen, archiveInDoubt, mode != localStatus)
+		}
 		r.trouble = cmp.Or(move.SuggestOwnersOption(v, advice), r.trouble)
 	}
 	return r
+}
+
+// minOutageForRecovery is how long the quorum must have been lost before the advice offers a forced recovery.
+const minOutageForRecovery = 30 * time.Second
+
+// withoutRecentFaults returns a copy of the members' health that omits the faults younger than minOutageForRecovery.
+func (db *DB) withoutRecentFaults(r *statusReport, health []move.MemberHealth) []move.MemberHealth {
+	// A member's last heartbeat precedes its failure by a few rounds of gossip.
+	minSilence := minOutageForRecovery + 3*db.opts.GossipInterval
+	lasting := slices.Clone(health)
+	for i, m := range r.status.Members {
+		silence := m.HeartbeatAge
+		if m.State == stateUnknown {
+			silence = db.inspect.Uptime()
+		}
+		if m.Silent && silence < minSilence {
+			lasting[i] = move.MemberHealth{Answers: true}
+		} else if lasting[i].Incomplete.Len() > 0 && db.inspect.HasRestartedWithin(&r.view.Nodes[i], minOutageForRecovery) {
+			lasting[i].Incomplete = nil
+		}
+	}
+	return lasting
 }
 
 // pollClusterStatus fills in the parts of r that come from the other members, and returns the members' statuses.
@@ -304,7 +323,7 @@ func (db *DB) pollClusterStatus(ctx context.Context, r *statusReport, mode statu
 		ask(func() { s.Change = new(toPublicProgress(db.move.Progress(ctx, v))) })
 	}
 	ask(func() { s.Archive = db.archiveStatus(ctx, v) })
-	ask(func() { r.otherSettings = db.settingsMismatchWarnings(ctx, v) })
+	ask(func() { r.profiles = db.inspect.FetchProfiles(ctx, v) })
 	members, s.AtRisk, s.NoQuorum = db.inspect.PollMemberStatuses(ctx, v)
 	asking.Wait()
 	s.EstimatedKeys = db.inspect.EstimateKeyCountFromStatuses(v, members)
@@ -367,6 +386,7 @@ func (s Status) String() string {
 	if each != "" {
 		b.WriteString(s.formatDataCentres())
 	}
+	b.WriteString(s.formatZones())
 	if s.NoQuorum > 0 {
 		fmt.Fprintf(&b, "%d partitions have no quorum%s\n", s.NoQuorum, where)
 	}
@@ -430,6 +450,22 @@ func (s Status) String() string {
 		fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10d %8d %8d %s\n", m.ID, m.Addr, state, age, m.Partitions, m.Lacking, m.Kept.Hints, safe)
 	}
 	return b.String()
+}
+
+// formatZones returns a line with the members of each zone, or "" if there is only one.
+func (s Status) formatZones() string {
+	members := map[string][]string{}
+	for _, m := range s.Members {
+		members[m.Zone] = append(members[m.Zone], m.ID)
+	}
+	if len(members) < 2 {
+		return ""
+	}
+	var zones []string
+	for _, name := range slices.Sorted(maps.Keys(members)) {
+		zones = append(zones, fmt.Sprintf("%q has %s", name, strings.Join(members[name], ", ")))
+	}
+	return "zones: " + strings.Join(zones, "; ") + "\n"
 }
 
 // formatDataBytes returns a line with the size of each member's data.
@@ -650,6 +686,7 @@ func (db *DB) newLoadGauges() inspect.MetricSources {
 		HotKeys:   db.calls.HotKeys,
 		SlowLog:   &db.calls.SlowLog,
 		Failures:  &db.calls.Failures,
+		SlowShare: &db.calls.SlowShare,
 		NoCPU:     db.opts.Seed != 0,
 	}
 }

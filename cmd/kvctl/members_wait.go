@@ -70,8 +70,16 @@ func (r *remote) awaitSafeToStop(ctx context.Context, out *output, id string) er
 	if err != nil {
 		return err
 	}
-	if s, err := node.Status(ctx); err == nil && s.CheckSafeToStop(node.ID()) != nil && ctx.Err() == nil {
-		out.notef("waiting: %v", s.CheckSafeToStop(node.ID()))
+	if s, err := node.Status(ctx); err == nil && ctx.Err() == nil {
+		for _, p := range s.Problems {
+			// The cluster can do without such a node, but the node may be unable to return.
+			if p.Condition == "certificate" && p.Member == node.ID() {
+				out.notef("warning: %s", p.Advice)
+			}
+		}
+		if err := s.CheckSafeToStop(node.ID()); err != nil {
+			out.notef("waiting: %v", err)
+		}
 	}
 	if err := node.AwaitSafeToStop(ctx); err != nil {
 		return err

@@ -9,6 +9,12 @@
 //	connectivity between members                            links.go
 //	settings that differ between members                    settings.go
 //	problems with members, quorums and failing calls        problems.go
+//	certificates that expire                                certificates.go, tlsidentity.go
+//	what this node has seen of the members                  history.go
+//	faults that keep returning                              flapping.go
+//	a lasting share of slow calls                           slowcalls.go
+//	a zone with a majority of the replicas                  zones.go
+//	the problems that an announced stop explains            stops.go
 //	passing a member's own problems to the others           relay.go
 //	logging when problems begin and end                     problemlog.go
 //	the risks of a membership change                        risks.go

@@ -3,6 +3,7 @@ package inspect
 import (
 	"context"
 	"math"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,6 +34,9 @@ type Inspector struct {
 
 	problems  atomic.Pointer[ProblemSources] // nil while the node is opening
 	pastGrace atomic.Pointer[[]condition.Condition]
+	history   history
+	// certificateProblem is nil unless a certificate is due for renewal.
+	certificateProblem atomic.Pointer[condition.Condition]
 }
 
 // New returns an Inspector and registers its request handlers with cl.
@@ -62,7 +66,10 @@ func (in *Inspector) AnnounceService(service, addr string) {
 	}
 }
 
-func (in *Inspector) encodeServiceAddr(_ *cluster.View, service []byte) []byte {
+func (in *Inspector) encodeServiceAddr(v *cluster.View, service []byte) []byte {
+	if memberID, isClosing := strings.CutPrefix(string(service), closingServicePrefix); isClosing {
+		in.noteClosing(v, memberID)
+	}
 	head := in.store.ReplyHeader(replica.OK)
 	value, _ := in.services.Load(string(service))
 	addr, _ := value.(string)

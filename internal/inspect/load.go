@@ -31,6 +31,7 @@ type MetricSources struct {
 	HotKeys   *activity.HotKeys
 	SlowLog   *activity.SlowLog
 	Failures  *activity.FailureWindow
+	SlowShare *activity.SlowShare
 	// NoCPU disables measuring CPU time, for runs that must be deterministic.
 	NoCPU bool
 }

@@ -56,7 +56,12 @@ func (in *Inspector) logProblems(sources ProblemSources) {
 	outage := outageTracker{poll: sources.Polled}
 	for in.life.SleepUnlessStopped(in.nextStatusCheckDelay()) {
 		in.gauges.Failures.Advance(run.Now())
+		if v := in.cluster.View(); v != nil {
+			in.history.observeMembers(run.Now(), v, in.store.Self.ID)
+			in.updateSlowShare(v)
+		}
 		local := outage.addOutageConditions(sources.Local(), in.memberCount())
+		in.history.observeProblems(run.Now(), in.store.Self.ID, local, in.repair.Counts.Damages.Load())
 		if in.isPollDue(run.Since(polledAt), polled) {
 			polled, confirmed = confirmPolledProblems(sources.Polled(), local, polled)
 			polledAt = run.Now()
@@ -74,9 +79,12 @@ func (in *Inspector) logProblems(sources ProblemSources) {
 }
 
 // isPollDue reports whether to poll the members, given the age and the result of the last poll. A relayed problem does
-// not shorten the interval, because the affected member logs its end promptly.
+// not shorten the interval, because the affected member logs its end promptly. Nor does one that may be permanent.
 func (in *Inspector) isPollDue(age time.Duration, polled []condition.Condition) bool {
-	if slices.ContainsFunc(polled, func(c condition.Condition) bool { return c.Source != condition.Relayed }) {
+	mayEndSoon := func(c condition.Condition) bool {
+		return c.Source != condition.Relayed && c.Urgency != condition.Tolerable
+	}
+	if slices.ContainsFunc(polled, mayEndSoon) {
 		return age >= memberRepollInterval
 	}
 	return age >= memberPollInterval && (len(polled) > 0 || in.isFirstLiveMember())

@@ -40,11 +40,10 @@ func (in *Inspector) ServingProblems(notReady error) (all []condition.Condition)
 		}
 		all = append(all, c.WithGracePeriod(startupGrace))
 	}
-	if v := in.cluster.View(); v != nil {
+	v := in.cluster.View()
+	if v != nil {
 		if lost := v.Held.Intersect(in.store.Damage.IncompletePartitions()).Len(); lost > 0 {
-			advice := fmt.Errorf("this node fetches %d partitions from their other owners; keep those running", lost)
-			all = append(all, condition.NewWarning("rebuilding", "is rebuilding lost data", "has rebuilt its data", advice).
-				ForMember(in.store.Self.ID).WithUrgency(condition.Listed))
+			all = append(all, rebuildingProblem(v, in.store.Self.ID, lost))
 		}
 	}
 	if f := in.gauges.Failures.LastMinute(); f.FailedCalls >= minFailedCalls && f.FailedKeys*keysPerFailure >= f.Keys {
@@ -53,16 +52,27 @@ func (in *Inspector) ServingProblems(notReady error) (all []condition.Condition)
 		c.Summary = "calls are failing at this node"
 		all = append(all, c.WithUrgency(condition.Advised))
 	}
-	return all
+	return append(all, in.slowCallProblems(v)...)
 }
 
-// callsFailing names the only condition that is a symptom rather than a cause.
+// rebuildingProblem returns the warning that this node has lost data in the given number of partitions.
+func rebuildingProblem(v *cluster.View, selfID string, partitions int) condition.Condition {
+	advice := fmt.Errorf("this node fetches %d partitions from their other owners; keep those running", partitions)
+	begin := "is rebuilding lost data"
+	if len(v.Ring.Owners(0)) == 1 && v.Move == nil {
+		advice = fmt.Errorf("this node has lost data of %d partitions, and no other member has a replica; check its disk", partitions)
+		begin = "has lost data"
+	}
+	return condition.NewWarning("rebuilding", begin, "has rebuilt its data", advice).ForMember(selfID).WithUrgency(condition.Listed)
+}
+
 const callsFailing = "calls-failing"
 
-// CompareWorstFirst orders problems by level and then by urgency. Failing calls follow their possible causes.
+// CompareWorstFirst orders problems by level and then by urgency. Failing and slow calls are symptoms, so they follow
+// their possible causes.
 func CompareWorstFirst(a, b condition.Condition) int {
 	rank := func(c condition.Condition) condition.Urgency {
-		if c.Name == callsFailing {
+		if c.Name == callsFailing || c.Name == callsSlow {
 			return condition.Routine
 		}
 		return c.Urgency

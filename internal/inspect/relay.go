@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -24,12 +25,16 @@ type relayedProblem struct {
 	// Message identifies the problem in the log. It is empty if the problem is not logged.
 	Message  string `json:",omitempty"`
 	Resource string `json:",omitempty"`
-	Level    slog.Level
-	Urgency  condition.Urgency
+	// About is set if the sender has observed the problem at this member, as others may have too. Resolved is then the
+	// message that logs its end. Version 0.8.0 ignores both, and shows the problem as the sender's own.
+	About, Resolved string `json:",omitempty"`
+	Level           slog.Level
+	Urgency         condition.Urgency
 }
 
-// encodeOwnProblems returns this node's own problems, or nil if it has none or the request does not ask for them. It
-// omits problems within their grace period, so that a normal start alarms no other member.
+// encodeOwnProblems returns this node's own problems and the flapping that it has seen, or nil if there are none or the
+// request does not ask for them. It omits problems within their grace period, so that a normal start alarms
+// no other member.
 func (in *Inspector) encodeOwnProblems(requestKey string) []byte {
 	reader := slices.Index(problemRequests, requestKey)
 	sources := in.problems.Load()
@@ -42,6 +47,10 @@ func (in *Inspector) encodeOwnProblems(requestKey string) []byte {
 			all = append(all, relayedProblem{Name: c.Name, Summary: c.Headline(in.store.Self.ID), Message: c.Begin,
 				Advice: wording.Reader(reader).Tell(c.Advice), Resource: c.Resource, Level: c.Level, Urgency: c.Urgency})
 		}
+	}
+	for _, c := range in.FlappingProblems() {
+		all = append(all, relayedProblem{Name: c.Name, Summary: c.Begin, Message: c.Begin, About: c.Member, Resolved: c.End,
+			Advice: wording.Reader(reader).Tell(c.Advice), Level: c.Level, Urgency: c.Urgency})
 	}
 	if all == nil {
 		return nil
@@ -61,7 +70,12 @@ func decodeRelayedProblems(memberID string, encoded []byte) (all []condition.Con
 		advice := condition.NameNode(strings.TrimPrefix(p.Advice, "kvstore: "), memberID)
 		c := condition.Condition{Name: p.Name, Member: memberID, Summary: p.Summary, Resource: p.Resource, Level: p.Level,
 			Advice: fmt.Errorf("%s reports: %s", memberID, advice), Urgency: max(p.Urgency, condition.Advised), Source: condition.Relayed}
-		if p.Message != "" {
+		if p.About != "" {
+			c.Member = p.About
+			c.Begin = p.Message
+			c.End = p.Resolved
+			c.Advice = errors.New(p.Advice)
+		} else if p.Message != "" {
 			c.Begin = relayedMessage(memberID, p.Message)
 			c.End = memberID + " no longer reports: " + condition.NameNode(p.Message, memberID)
 		}

@@ -1,13 +1,14 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 )
 
@@ -25,39 +26,91 @@ type Settings map[string][]string
 type settingsReport struct {
 	Started  time.Time
 	Settings Settings
+	IsProxy  bool `json:",omitempty"`
 }
 
 // AnnounceSettings makes this node's settings available to the other members.
-func (in *Inspector) AnnounceSettings(s Settings) {
-	text, _ := json.Marshal(settingsReport{in.cluster.NowForExpiry(), s}) // cannot fail for this type
+func (in *Inspector) AnnounceSettings(s Settings, isProxy bool) {
+	text, _ := json.Marshal(settingsReport{in.cluster.NowForExpiry(), s, isProxy}) // cannot fail for this type
 	in.AnnounceService(settingsService, string(text))
 }
 
-// MismatchedSettings maps each setting name to the members that disagree with this node about it. It returns nil
-// while a rolling change may be in progress, that is, while a member is down or has started within
-// cluster.RollingRestartPause.
-func (in *Inspector) MismatchedSettings(ctx context.Context, v *cluster.View) (membersBySetting map[string][]string) {
+// Profiles holds the members' start times and settings. A nil *Profiles shows no problem.
+type Profiles struct {
+	selfID  string
+	now     time.Time
+	reports map[string]settingsReport
+	// isQuiet is set unless a rolling change may be in progress, that is, unless a member is down or has started within
+	// cluster.RollingRestartPause.
+	isQuiet bool
+}
+
+// FetchProfiles asks the members for their settings. It returns nil if their answers could show no problem.
+func (in *Inspector) FetchProfiles(ctx context.Context, v *cluster.View) *Profiles {
 	isDown := func(n cluster.Node) bool { return !n.Up() }
-	if run.Since(in.started) < cluster.RollingRestartPause || slices.ContainsFunc(v.Nodes, isDown) {
+	isQuiet := in.Uptime() >= cluster.RollingRestartPause && !slices.ContainsFunc(v.Nodes, isDown)
+	if !isQuiet && !hasUnevenZones(v) {
 		return nil
 	}
-	reply, _ := in.ServiceAddrs(ctx, settingsService) // on error, report no mismatches
-	profiles := map[string]settingsReport{}
+	reply, err := in.ServiceAddrs(ctx, settingsService)
+	if err != nil {
+		return nil
+	}
+	p := &Profiles{selfID: in.store.Self.ID, now: in.cluster.NowForExpiry(), reports: map[string]settingsReport{}, isQuiet: isQuiet}
 	for id, text := range reply {
-		var p settingsReport
-		if err := json.Unmarshal([]byte(text), &p); err != nil || in.cluster.NowForExpiry().Sub(p.Started) < cluster.RollingRestartPause {
+		var r settingsReport
+		if json.Unmarshal([]byte(text), &r) != nil {
 			return nil
 		}
-		profiles[id] = p
+		p.reports[id] = r
+		p.isQuiet = p.isQuiet && p.isSteady(v, id)
+	}
+	return p
+}
+
+// isSteady reports whether the member has answered, is not stopping, and has run for longer than a deploy pauses.
+func (p *Profiles) isSteady(v *cluster.View, memberID string) bool {
+	r, hasAnswered := p.reports[memberID]
+	return hasAnswered && !v.HasAnnouncedStop(v.Ring.Index(memberID)) && p.now.Sub(r.Started) >= cluster.RollingRestartPause
+}
+
+// MismatchedSettings maps each setting name to the members that disagree with this node about it. It returns nil
+// while a rolling change may be in progress.
+func (p *Profiles) MismatchedSettings() (membersBySetting map[string][]string) {
+	if p == nil || !p.isQuiet {
+		return nil
 	}
 	others := map[string][]string{}
-	for name, own := range profiles[in.store.Self.ID].Settings {
+	for name, own := range p.reports[p.selfID].Settings {
 		isOwn := func(value string) bool { return slices.Contains(own, value) }
-		for _, id := range slices.Sorted(maps.Keys(profiles)) {
-			if values, has := profiles[id].Settings[name]; has && !slices.ContainsFunc(values, isOwn) {
+		for _, id := range slices.Sorted(maps.Keys(p.reports)) {
+			if values, has := p.reports[id].Settings[name]; has && !slices.ContainsFunc(values, isOwn) {
 				others[name] = append(others[name], id)
 			}
 		}
 	}
 	return others
+}
+
+// DescribeDifference lists the values of a setting with their members, as in "1s at n0 and n1; never at n2". It returns ""
+// if all agree, or while a rolling change may be in progress. A member that omits the setting counts as having the value
+// ifOmitted, unless that is empty.
+func (p *Profiles) DescribeDifference(name, ifOmitted string) string {
+	if p == nil || !p.isQuiet {
+		return ""
+	}
+	membersByValue := map[string][]string{}
+	for _, id := range slices.Sorted(maps.Keys(p.reports)) {
+		if value := cmp.Or(strings.Join(p.reports[id].Settings[name], ","), ifOmitted); value != "" {
+			membersByValue[value] = append(membersByValue[value], id)
+		}
+	}
+	if len(membersByValue) < 2 {
+		return ""
+	}
+	var groups []string
+	for _, value := range slices.Sorted(maps.Keys(membersByValue)) {
+		groups = append(groups, value+" at "+listMembers(membersByValue[value]))
+	}
+	return strings.Join(groups, "; ")
 }

@@ -159,6 +159,24 @@ func stagedProblems() map[string]stagedProblem {
 				}
 			},
 			cause: func(c *kvtest.Cluster) { c.Restart(3) }},
+		"certificate": {condition: "certificate", member: "n2", alertsAt: n2, configure: func(i int, o *kvstore.Options) {
+			o.TLS = renewedCertificates(90*day, 60*day, 0)
+			if i == 2 {
+				o.TLS = staticCertificates(selfSigned(-80*day, 10*day))
+			}
+		}},
+		"flapping": {condition: "flapping", member: "n2", loggedAt: n0, notInAdvice: true,
+			cause: func(c *kvtest.Cluster) { crashRepeatedly(c, 2, 3) }},
+		"zones": {condition: "zones", loggedAt: n0, notInAdvice: true,
+			configure: func(i int, o *kvstore.Options) { o.Zone = []string{"a", "a", "b"}[i] }},
+		"members differ": {condition: "members-differ", loggedAt: n0, notInAdvice: true,
+			configure: atN2(func(o *kvstore.Options) { o.MaxValueBytes = 1000 })},
+		"calls slow": {condition: "calls-slow", member: "n2", notInAdvice: true,
+			cause: func(c *kvtest.Cluster) { c.SlowDisk(1, 400*time.Millisecond) },
+			repeat: func(c *kvtest.Cluster) {
+				_, err := c.Node(2).DB().Put(ctx, "secret-key", nil, kvstore.All)
+				require.NoError(c.T, err)
+			}},
 		"archive":        {condition: "archive", alertsAt: both, configure: withArchive, cause: failBucket, repeat: put},
 		"archive behind": {condition: "archive-behind", loggedAt: n0, alertsAt: both, configure: withArchive, cause: failBucket, repeat: put},
 		"few replicas":   {condition: "few-replicas", notInAdvice: true, configure: func(_ int, o *kvstore.Options) { o.N = 5 }},

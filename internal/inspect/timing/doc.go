@@ -6,6 +6,7 @@
 //	counting each Redis command of a batch        sharedcall.go
 //	latency histograms                            latency.go
 //	slow and failed calls, and their causes       slow.go
+//	the calls that make slowness a problem        slowshare.go
 //
 // A Stopwatch is on the path of every call, so it must stay on its caller's stack.
 //

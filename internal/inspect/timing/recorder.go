@@ -35,10 +35,11 @@ type Recorder struct {
 	// their context for a redisBatchContext.
 	hasRunRedisBatch atomic.Bool
 
-	HotKeys  *activity.HotKeys
-	SlowLog  activity.SlowLog
-	Failures activity.FailureWindow
-	scans    activity.PausedScans
+	HotKeys   *activity.HotKeys
+	SlowLog   activity.SlowLog
+	Failures  activity.FailureWindow
+	SlowShare activity.SlowShare
+	scans     activity.PausedScans
 }
 
 // Init prepares the recorder. It must be called before the node serves calls.

@@ -51,7 +51,9 @@ func (rec *Recorder) LogForwardedCallIfSlow(w *coord.Write, began time.Time, err
 	case w.Op == coord.OpDelete:
 		s.call = Delete
 	}
-	s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(w.Key)}, []string{w.Key}, rec.config.ToPublicError(err))
+	err = rec.config.ToPublicError(err)
+	causes := s.findDelayCauses(took, []string{w.Key}, err)
+	rec.SlowLog.Add(s.describeCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(w.Key)}, causes, err))
 }
 
 func (rec *Recorder) isSlowOrFailed(took time.Duration, err error) bool {
@@ -80,7 +82,9 @@ func (rec *Recorder) failureKind(err error) error {
 // logSlowOrFailedCall completes the entry for a slow or failed call, and adds it to the slow-call log. To find out why the call
 // was slow, it looks up the delays recorded for waitKeys.
 func (s *Stopwatch) logSlowOrFailedCall(took time.Duration, entry report.SlowCall, waitKeys []string, err error) {
-	s.rec.SlowLog.Add(s.describeCall(took, entry, s.findDelayCauses(took, waitKeys, err), err))
+	causes := s.findDelayCauses(took, waitKeys, err)
+	s.countIfTooSlow(took, max(entry.Keys, 1), causes, err)
+	s.rec.SlowLog.Add(s.describeCall(took, entry, causes, err))
 }
 
 // describeCall fills in the fields of entry other than its keys.

@@ -1,0 +1,192 @@
+package inspect
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/replica"
+)
+
+// closingServicePrefix, followed by a member's ID, is the name of a service that the member looks up to say that it is
+// closing. The transport's own notice is forgotten at the next connection, so a quick restart would look like a crash.
+// Versions up to 0.8.0 reply that they have no such service.
+const closingServicePrefix = "kvstore/closing/"
+
+// A history remembers what this node has seen of the members. It is not saved, so a deploy that kills every instance
+// also erases the record of that.
+type history struct {
+	mu struct {
+		sync.Mutex
+		members map[string]*memberHistory
+		faults  faultLog
+		// isIsolated is set from when this node reaches no other member until it reaches one again.
+		isIsolated bool
+		damages    uint64
+	}
+}
+
+// A memberHistory follows one other member from check to check.
+type memberHistory struct {
+	boot     uint64    // identifies the member's process; 0 before the first connection
+	bootSeen time.Time // when this node first saw that process
+	// missedChecks counts the consecutive checks at which the member was unreachable.
+	missedChecks int
+	// stopsAsPlanned is set once the process has announced its stop. stopSeen is when that was last seen, and outlasts
+	// the restart.
+	stopsAsPlanned bool
+	stopSeen       time.Time
+	// isExcused is set if this node reached nobody else either during the member's absence.
+	isExcused bool
+	// distance is the shortest round trip so far at the address addr.
+	distance time.Duration
+	addr     string
+}
+
+// A sighting is the state of a member at one check.
+type sighting struct {
+	isUp, hasAnnouncedStop bool
+	boot                   uint64 // 0 without a connection
+}
+
+// minMissedChecks keeps a connection that is reopened at once from counting as an absence.
+const minMissedChecks = 2
+
+// observe records a sighting, and returns the fault from which the member has just recovered, if any.
+func (m *memberHistory) observe(now time.Time, s sighting) (ended fault) {
+	if !s.isUp {
+		m.missedChecks++
+		if s.hasAnnouncedStop {
+			m.noteStop(now)
+		}
+		return noFault
+	}
+	if s.boot == 0 {
+		return noFault
+	}
+	hasRestarted := s.boot != m.boot
+	switch {
+	case m.boot == 0, m.stopsAsPlanned:
+	case hasRestarted:
+		ended = crashed
+	case m.missedChecks >= minMissedChecks && m.isExcused:
+		ended = isolated
+	case m.missedChecks >= minMissedChecks:
+		ended = unreachable
+	}
+	if hasRestarted {
+		m.boot = s.boot
+		m.bootSeen = now
+		m.stopsAsPlanned = false
+	}
+	m.missedChecks = 0
+	m.isExcused = false
+	return ended
+}
+
+func (m *memberHistory) noteStop(now time.Time) {
+	m.stopsAsPlanned = true
+	m.stopSeen = now
+}
+
+func (m *memberHistory) noteRoundTrip(n *cluster.Node) {
+	if n.Addr != m.addr {
+		m.addr = n.Addr
+		m.distance = 0
+	}
+	if trip := n.RoundTrip(); trip > 0 && (m.distance == 0 || trip < m.distance) {
+		m.distance = trip
+	}
+}
+
+// memberLocked returns the history of a member, and creates it if necessary.
+func (h *history) memberLocked(id string) *memberHistory {
+	if h.mu.members == nil {
+		h.mu.members = map[string]*memberHistory{}
+	}
+	if h.mu.members[id] == nil {
+		h.mu.members[id] = new(memberHistory)
+	}
+	return h.mu.members[id]
+}
+
+// member returns a copy of a member's history, which is zero if nothing is known.
+func (h *history) member(id string) memberHistory {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if m := h.mu.members[id]; m != nil {
+		return *m
+	}
+	return memberHistory{}
+}
+
+// observeMembers records the state of the other members.
+func (h *history) observeMembers(now time.Time, v *cluster.View, selfID string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	maps.DeleteFunc(h.mu.members, func(id string, _ *memberHistory) bool { return v.Ring.Index(id) < 0 })
+	reachesNobody := len(v.Nodes) > 2 && !slices.ContainsFunc(v.Nodes, func(n cluster.Node) bool { return !n.Local() && n.Up() })
+	h.mu.isIsolated = h.mu.isIsolated || reachesNobody
+	for i := range v.Nodes {
+		if !v.Nodes[i].Local() {
+			m := h.observeMemberLocked(now, v, i, selfID)
+			m.isExcused = m.isExcused || reachesNobody
+		}
+	}
+}
+
+func (h *history) observeMemberLocked(now time.Time, v *cluster.View, i int, selfID string) *memberHistory {
+	n := &v.Nodes[i]
+	s := sighting{isUp: n.Up(), hasAnnouncedStop: v.HasAnnouncedStop(i)}
+	if remote := n.Peer.Remote(); remote.Node == n.ID {
+		s.boot = remote.Boot
+	}
+	m := h.memberLocked(n.ID)
+	m.noteRoundTrip(n)
+	switch ended := m.observe(now, s); {
+	case ended == isolated && h.mu.isIsolated:
+		h.mu.isIsolated = false
+		h.mu.faults.add(now, memberFault{selfID, isolated})
+	case ended == crashed, ended == unreachable:
+		h.mu.faults.add(now, memberFault{n.ID, ended})
+	}
+	return m
+}
+
+// observeProblems records the faults among this node's current problems. damages is how often it has lost data so far.
+func (h *history) observeProblems(now time.Time, selfID string, current []condition.Condition, damages uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	present := faultsAmong(current, selfID)
+	if damages > h.mu.damages {
+		h.mu.damages = damages
+		present = append(present, memberFault{selfID, damaged})
+	}
+	h.mu.faults.addOnsets(now, present)
+}
+
+// AnnounceClose tells the reachable members that this node is about to close. It does not wait for their replies.
+func (in *Inspector) AnnounceClose() {
+	v := in.cluster.View()
+	if v == nil || v.Self < 0 {
+		return
+	}
+	in.cluster.AskAll(v, replica.OpService, []byte(closingServicePrefix+in.store.Self.ID), nil, run.Now().Add(serviceTimeout))
+}
+
+// noteClosing records that a member has said that it is about to close.
+func (in *Inspector) noteClosing(v *cluster.View, memberID string) {
+	i := v.Ring.Index(memberID)
+	if i < 0 || v.Nodes[i].Local() {
+		return
+	}
+	h := &in.history
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	// Observe the member first, so that the notice is not taken for that of an earlier process.
+	h.observeMemberLocked(run.Now(), v, i, in.store.Self.ID).noteStop(run.Now())
+}

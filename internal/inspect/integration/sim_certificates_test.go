@@ -1,0 +1,154 @@
+//go:build system || invariants
+
+package integration_test
+
+import (
+	"crypto/ed25519"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"log/slog"
+	"math/big"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+const day = 24 * time.Hour
+
+// issue returns a certificate whose validity is given relative to now. Its chain includes all issuers but the root.
+func issue(name string, issuer *tls.Certificate, from, until time.Duration) tls.Certificate {
+	public, private, _ := ed25519.GenerateKey(nil)
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name},
+		NotBefore: time.Now().Add(from), NotAfter: time.Now().Add(until), IsCA: name != "node", BasicConstraintsValid: true}
+	if issuer == nil {
+		issuer = &tls.Certificate{Leaf: template, PrivateKey: private}
+	}
+	der := must(x509.CreateCertificate(nil, template, issuer.Leaf, public, issuer.PrivateKey))
+	c := tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private, Leaf: must(x509.ParseCertificate(der))}
+	if issuer.Leaf.Issuer.CommonName != issuer.Leaf.Subject.CommonName {
+		c.Certificate = append(c.Certificate, issuer.Certificate...)
+	}
+	return c
+}
+
+func selfSigned(from, until time.Duration) tls.Certificate { return issue("node", nil, from, until) }
+
+func trusting(roots ...tls.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, root := range roots {
+		pool.AddCert(root.Leaf)
+	}
+	return pool
+}
+
+func staticCertificates(all ...tls.Certificate) *tls.Config {
+	return &tls.Config{Certificates: all, RootCAs: trusting(all...)}
+}
+
+// renewedCertificates returns a configuration whose certificate is replaced whenever it reaches the age renewAfter.
+func renewedCertificates(lifetime, renewAfter, firstAge time.Duration) *tls.Config {
+	began := time.Now().Add(-firstAge)
+	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		age := time.Since(began) % renewAfter
+		return staticCertificates(selfSigned(-age, lifetime-age)), nil
+	}}
+}
+
+func problemsNamed(c *kvtest.Cluster, node int, name string) (named []kvstore.Problem) {
+	for _, p := range sim.Status(c, node).Problems {
+		if p.Condition == name {
+			named = append(named, p)
+		}
+	}
+	return named
+}
+
+func TestSimCertificatesInUse(t *testing.T) {
+	const year = 365 * day
+	chain := func(rootLeft, intermediateLeft time.Duration) *tls.Config {
+		root := issue("root", nil, -year, rootLeft)
+		intermediate := issue("intermediate", &root, -year, intermediateLeft)
+		return &tls.Config{Certificates: []tls.Certificate{issue("node", &intermediate, -2*day, year)}, RootCAs: trusting(root)}
+	}
+	for name, test := range map[string]struct {
+		config func() *tls.Config
+		want   string
+		level  slog.Level
+	}{
+		"far from expiry":   {config: func() *tls.Config { return staticCertificates(selfSigned(-75*day, 15*day)) }},
+		"a day, hours left": {config: func() *tls.Config { return staticCertificates(selfSigned(-21*time.Hour, 3*time.Hour)) }},
+		"sound chain":       {config: func() *tls.Config { return chain(year, year) }},
+		"old beside new": {config: func() *tls.Config {
+			return staticCertificates(selfSigned(-90*day, day), selfSigned(0, 90*day))
+		}},
+		"unused root": {config: func() *tls.Config {
+			config := chain(year, year)
+			config.RootCAs.AddCert(issue("former root", nil, -year, day).Leaf)
+			return config
+		}},
+		"leaf": {func() *tls.Config { return staticCertificates(selfSigned(-77*day, 13*day)) }, `"CN=node" of this node expires`, slog.LevelWarn},
+		"a day, an hour left": {func() *tls.Config { return staticCertificates(selfSigned(-23*time.Hour, time.Hour)) },
+			`"CN=node" of this node expires`, slog.LevelWarn},
+		"expired leaf":         {func() *tls.Config { return staticCertificates(selfSigned(-year, -day)) }, `"CN=node" of this node expired`, slog.LevelError},
+		"intermediate":         {func() *tls.Config { return chain(year, day) }, `"CN=intermediate" of this node expires`, slog.LevelWarn},
+		"expired intermediate": {func() *tls.Config { return chain(year, -day) }, `"CN=intermediate" of this node expired`, slog.LevelError},
+		"root":                 {func() *tls.Config { return chain(day, year) }, `"CN=root" of this node expires`, slog.LevelWarn},
+		"expired root":         {func() *tls.Config { return chain(-day, year) }, `"CN=root" of this node expired`, slog.LevelError},
+		"GetCertificate": {func() *tls.Config {
+			c := selfSigned(-year, day)
+			return &tls.Config{RootCAs: trusting(c), GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+				return &c, hello.Context().Err()
+			}}
+		}, `"CN=node" of this node expires`, slog.LevelWarn},
+		"GetClientCertificate": {func() *tls.Config {
+			config := staticCertificates(selfSigned(0, year))
+			config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+				return new(issue("dialer", nil, -year, day)), request.Context().Err()
+			}
+			return config
+		}, `"CN=dialer" of this node expires`, slog.LevelWarn},
+	} {
+		t.Run(name, func(t *testing.T) {
+			sim.Run(t, 1, &kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) { o.TLS = test.config() }}, func(c *kvtest.Cluster) {
+				c.Ready()
+				time.Sleep(time.Second)
+				found := problemsNamed(c, 0, "certificate")
+				require.NoError(c.T, c.Node(0).DB().Health(ctx))
+				if test.want == "" {
+					require.Empty(c.T, found)
+					return
+				}
+				require.Len(c.T, found, 1)
+				require.Contains(c.T, found[0].Advice, test.want)
+				require.Equal(c.T, test.level, found[0].Level)
+				require.True(c.T, found[0].Alerts)
+			})
+		})
+	}
+}
+
+func TestSimIdleNodeChecksItsCertificateOnceAMinute(t *testing.T) {
+	var calls atomic.Int64
+	sim.Run(t, 1, &kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) {
+		config := staticCertificates(selfSigned(0, 90*day))
+		o.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			calls.Add(1)
+			return config, nil
+		}}
+	}}, func(c *kvtest.Cluster) {
+		time.Sleep(30 * time.Second)
+		calls.Store(0)
+		for range 600 {
+			time.Sleep(time.Second)
+			require.Empty(c.T, statusOf(c).Problems)
+		}
+		require.EqualValues(c.T, 10, calls.Load())
+	})
+}

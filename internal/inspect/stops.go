@@ -1,0 +1,73 @@
+package inspect
+
+import (
+	"log/slog"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+)
+
+// LowerLevelsOfNormalOperation sets the level Info, as the log does, for the problems that normal operation explains:
+// routine work, and the effects of an announced stop while every key has a quorum. h is nil if this node is not ready.
+func (in *Inspector) LowerLevelsOfNormalOperation(problems []condition.Condition, h *ClusterHealth) {
+	for i, c := range problems {
+		isExpected := c.Urgency == condition.Routine || (h != nil && h.NoQuorum == 0 && in.isDueToAnnouncedStop(c, h))
+		if isExpected && !in.IsPastGrace(c) {
+			problems[i].Level = slog.LevelInfo
+		}
+	}
+}
+
+func (in *Inspector) isDueToAnnouncedStop(c condition.Condition, h *ClusterHealth) bool {
+	v := h.View
+	isRestarting := func(id string) bool { return v.HasAnnouncedStop(v.Ring.Index(id)) }
+	switch {
+	case c.Source != condition.Observed:
+		return false
+	case c.Name == "member-down":
+		return isRestarting(c.Member)
+	case c.Name == "membership", c.Name == "change-blocked":
+		// An absence that is itself a warning may be the cause.
+		isAlarming := func(id string) bool { return !isRestarting(id) || in.IsPastGrace(h.memberDownProblem(id)) }
+		silent := h.selectMembers((*MemberStatus).IsUnresponsive)
+		isAnyStopping := slices.ContainsFunc(v.Nodes, func(n cluster.Node) bool { return isRestarting(n.ID) })
+		return (silent != nil || isAnyStopping) && !slices.ContainsFunc(silent, isAlarming)
+	case c.Name == "links":
+		for from, m := range h.Members {
+			for _, l := range m.Links {
+				if !l.Up && !h.Members[l.To].IsUnresponsive() && !in.isReconnecting(v, from) && !in.isReconnecting(v, l.To) {
+					return false
+				}
+			}
+		}
+		return true
+	}
+	return false
+}
+
+// reconnectTime is how long the members may take to reach one that has restarted.
+const reconnectTime = 15 * time.Second
+
+// isReconnecting reports whether the member's links may be down because of an announced stop.
+func (in *Inspector) isReconnecting(v *cluster.View, i int) bool {
+	if v.Nodes[i].Local() {
+		return v.HasAnnouncedStop(i) || run.Since(in.started) < reconnectTime
+	}
+	return v.HasAnnouncedStop(i) || run.Since(in.history.member(v.Nodes[i].ID).stopSeen) < reconnectTime
+}
+
+// HasRestartedWithin reports whether this node has seen the member's process for less than d.
+func (in *Inspector) HasRestartedWithin(n *cluster.Node, d time.Duration) bool {
+	if n.Local() {
+		return run.Since(in.started) < d
+	}
+	m := in.history.member(n.ID)
+	boot := n.Peer.Remote().Boot
+	return (boot != 0 && boot != m.boot) || run.Since(m.bootSeen) < d
+}
+
+// Uptime returns how long this node has been running.
+func (in *Inspector) Uptime() time.Duration { return run.Since(in.started) }
