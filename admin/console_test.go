@@ -178,6 +178,27 @@ func TestFindingsComeWorstFirst(t *testing.T) {
 		"The cluster is rebalancing.", "a nears a limit: indexes."}, said)
 }
 
+func TestFindingsSayEachThingOnce(t *testing.T) {
+	now := time.Date(2030, 5, 1, 0, 0, 0, 0, time.UTC)
+	s := &kvstore.Status{NodeID: "a", Ready: true, Problems: []kvstore.Problem{
+		{Condition: "certificate", Member: "a", Level: slog.LevelWarn, Summary: "a certificate of a expires"},
+		{Condition: "member-down", Member: "b", Level: slog.LevelWarn, Summary: "b does not answer", Advice: "start b"},
+		{Condition: "membership", Level: slog.LevelWarn, Summary: "the membership needs attention", Advice: "start b"}}}
+	soon := &x509.Certificate{NotAfter: now.AddDate(0, 0, 1)}
+	var said []string
+	for _, f := range diagnoseCluster(s, nil, append(CertificateExpiry("node", soon), CertificateExpiry("client authority", soon)...), now) {
+		said = append(said, f.Summary)
+	}
+	require.Equal(t, []string{"a certificate of a expires.", "b does not answer.",
+		"The client authority certificate expires on 2 May 2030 at 00:00 UTC."}, said)
+}
+
+func TestOnlyMemberIsNotSentToOtherReplicas(t *testing.T) {
+	events := eventsFromLog([]slog.Record{slog.NewRecord(time.Time{}, slog.LevelError, "lsm: a damaged table was set aside", 0)})
+	require.Contains(t, events[0].Remedy, "from the other replicas")
+	require.Contains(t, withoutRemediesThatNeedPeers(events)[0].Remedy, "No other member has the data")
+}
+
 func TestAMetricThatIsNoNumberSpoilsNothing(t *testing.T) {
 	h := Handler(open(t, nil), &Options{Metrics: func() []Metric {
 		return []Metric{{Name: "b", Value: math.NaN()}, {Name: "a", Labels: map[string]string{"n": "1"}}, {Name: "b", Labels: map[string]string{"n": "2"}}}

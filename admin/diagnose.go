@@ -40,7 +40,9 @@ const certExpiryWarningPeriod = 14 * 24 * time.Hour
 func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, now time.Time) []finding {
 	var all []finding
 	for _, p := range s.Problems {
-		all = append(all, findingOf(p))
+		if !repeatsMemberDown(p, s.Problems) {
+			all = append(all, findingOf(p))
+		}
 	}
 	for _, m := range members {
 		if m.ShortOfDisk && m.OmitsProblems {
@@ -52,7 +54,8 @@ func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, 
 				"Check the CPU and memory of that machine, and the network to it."})
 		}
 	}
-	all = append(all, diagnoseCertificates(metrics, now)...)
+	isOwnCertificate := func(p kvstore.Problem) bool { return p.Condition == "certificate" && p.Member == s.NodeID }
+	all = append(all, diagnoseCertificates(metrics, slices.ContainsFunc(s.Problems, isOwnCertificate), now)...)
 	if !slices.ContainsFunc(all, func(f finding) bool { return f.Severity != severityOK }) {
 		return slices.Insert(all, 0, healthyFinding(s, members))
 	}
@@ -60,6 +63,12 @@ func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, 
 		return slices.Index(worstFirst, a.Severity) - slices.Index(worstFirst, b.Severity)
 	})
 	return all
+}
+
+// repeatsMemberDown reports whether p only repeats the advice for a member that does not answer.
+func repeatsMemberDown(p kvstore.Problem, all []kvstore.Problem) bool {
+	return p.Condition == "membership" &&
+		slices.ContainsFunc(all, func(q kvstore.Problem) bool { return q.Condition == "member-down" && q.Advice == p.Advice })
 }
 
 func healthyFinding(s *kvstore.Status, members []memberView) finding {
@@ -97,10 +106,13 @@ func severityOf(p kvstore.Problem) severity {
 	return severityTransient
 }
 
-func diagnoseCertificates(metrics []Metric, now time.Time) (all []finding) {
+// diagnoseCertificates returns a finding for each certificate in the metrics that expires soon. It skips the node's own
+// chain if isChainListed, that is, if the status has a problem about it.
+func diagnoseCertificates(metrics []Metric, isChainListed bool, now time.Time) (all []finding) {
 	const renew = "Renew it. Once it has expired, no new connection can be made with it."
 	for _, m := range metrics {
-		if m.Name != certExpiryMetricName {
+		isInChain := m.Labels["use"] == "node" || m.Labels["use"] == "authority"
+		if m.Name != certExpiryMetricName || (isInChain && isChainListed) {
 			continue
 		}
 		end := time.Unix(int64(m.Value), 0).UTC()

@@ -63,6 +63,14 @@ func eventFromRecord(line slog.Record) logEvent {
 	return e
 }
 
+// These remedies rely on other members.
+const (
+	remedyRestart     = "Check the disk, then restart the node. The other owners have its keys meanwhile."
+	remedyStartOwners = "Start all other owners. The data is then rebuilt automatically."
+	remedyKeepMembers = "Keep the other members up until this one has no missing partitions."
+	remedyRebuild     = "The data is rebuilt automatically from the other replicas. Check this disk, and replace it if that happens again."
+)
+
 // remedies maps phrases in a logged warning to advice for the operator. The first match is used.
 var remedies = []struct {
 	words  []string
@@ -70,13 +78,11 @@ var remedies = []struct {
 }{
 	{[]string{"volume is", "full volume"}, "Enlarge the volume or delete keys. Writes resume when there is free space."},
 	{[]string{"after a crash"}, "If nobody killed the process, look in the system's log for a lack of memory or a power failure."},
-	{[]string{"no more writes"}, "Check the disk, then restart the node. The other owners have its keys meanwhile."},
+	{[]string{"no more writes"}, remedyRestart},
 	{[]string{"may be lost", "had synced are lost"}, "Compare important keys with a backup, and rewrite any that are missing."},
-	{[]string{"is not back yet", "healing of lost data"}, "Start all other owners. The data is then rebuilt automatically."},
-	{[]string{"data of this node is gone", "older copy of itself", "does not remember a move", "as an empty one"},
-		"Keep the other members up until this one has no missing partitions."},
-	{[]string{"damage", "is lost", "cannot be read"},
-		"The data is rebuilt automatically from the other replicas. Check this disk, and replace it if that happens again."},
+	{[]string{"is not back yet", "healing of lost data"}, remedyStartOwners},
+	{[]string{"data of this node is gone", "older copy of itself", "does not remember a move", "as an empty one"}, remedyKeepMembers},
+	{[]string{"damage", "is lost", "cannot be read"}, remedyRebuild},
 	{[]string{"another cluster"}, "Check the seeds, and which directory each node was started with."},
 	{[]string{"turned away a node"}, "If that is a node of yours, give it the cluster's name, key and certificates."},
 	{[]string{"does not take part"}, "Follow the advice above. Usually more members have to be started."},
@@ -84,6 +90,19 @@ var remedies = []struct {
 	{[]string{"hints could not be stored"}, "Check the free space on this disk. kvctl repair synchronizes the replicas immediately."},
 	{[]string{"copy may lack data"}, "Make another backup when this node has no missing partitions."},
 	{[]string{"lsm: "}, "Check this node's disk, and its limits of open files and memory."},
+}
+
+// withoutRemediesThatNeedPeers replaces the remedies that rely on other members, for a node that has none.
+func withoutRemediesThatNeedPeers(events []logEvent) []logEvent {
+	for i, e := range events {
+		switch e.Remedy {
+		case remedyRestart:
+			events[i].Remedy = "Check the disk, then restart the node."
+		case remedyStartOwners, remedyKeepMembers, remedyRebuild:
+			events[i].Remedy = "Check this disk. No other member has the data, so follow the advice in the status."
+		}
+	}
+	return events
 }
 
 func remedyFor(message string) string {

@@ -71,10 +71,14 @@ func (h *handler) readState(ctx context.Context) (*consoleState, error) {
 	// JSON cannot represent NaN or infinity.
 	samples = slices.DeleteFunc(samples, func(m Metric) bool { return math.IsNaN(m.Value) || math.IsInf(m.Value, 0) })
 	members := buildMemberViews(&status, h.loads.peek(2*h.pollInterval()+loadGracePeriod))
+	events := eventsFromLog(bridge.MemberOf(h.db).RecentLog())
+	if len(members) == 1 {
+		events = withoutRemediesThatNeedPeers(events)
+	}
 	return &consoleState{
 		Time: now.UnixMilli(), PollMillis: h.pollInterval().Milliseconds(), Findings: diagnoseCluster(&status, members, samples, now),
 		Status: status, Members: members, Metrics: samples, Latencies: m.Latencies,
-		Events:    eventsFromLog(bridge.MemberOf(h.db).RecentLog()),
+		Events:    events,
 		ShowsKeys: h.keyGuard != nil, Module: h.opts.ConsoleModule,
 	}, nil
 }
