@@ -55,7 +55,8 @@ func (db *DB) startReportingProblems() {
 		Polled: func() []condition.Condition {
 			return db.findProblems(db.collectStatus(db.life.Context(), backgroundStatus))
 		},
-		IsStopping: db.isStopping,
+		IsStopping:     db.isStopping,
+		GossipInterval: db.opts.GossipInterval,
 	})
 }
 

@@ -14,6 +14,7 @@ func TestSightings(t *testing.T) {
 		'3': {isUp: true, boot: 3},
 		'?': {isUp: true},
 		'-': {},
+		'z': {isUp: true, isSilent: true, boot: 1},
 		's': {hasAnnouncedStop: true},
 	}
 	for checks, want := range map[string][]fault{
@@ -25,6 +26,7 @@ func TestSightings(t *testing.T) {
 		"1s--2":  nil,
 		"1--1":   {unreachable},
 		"1--?1":  {unreachable},
+		"1z1":    {unreachable},
 		"12":     {crashed},
 		"1---2":  {crashed},
 		"1s23":   {crashed},

@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"maps"
+	"math/bits"
 	"slices"
 	"sync"
 	"time"
@@ -50,7 +51,9 @@ type memberHistory struct {
 // A sighting is the state of a member at one check.
 type sighting struct {
 	isUp, hasAnnouncedStop bool
-	boot                   uint64 // 0 without a connection
+	// isSilent is set if the member's heartbeats are overdue. A connection outlasts a short outage or pause.
+	isSilent bool
+	boot     uint64 // 0 without a connection
 }
 
 // minMissedChecks keeps a connection that is reopened at once from counting as an absence.
@@ -58,8 +61,11 @@ const minMissedChecks = 2
 
 // observe records a sighting, and returns the fault from which the member has just recovered, if any.
 func (m *memberHistory) observe(now time.Time, s sighting) (ended fault) {
-	if !s.isUp {
+	if !s.isUp || s.isSilent {
 		m.missedChecks++
+		if s.isSilent {
+			m.missedChecks = minMissedChecks
+		}
 		if s.hasAnnouncedStop {
 			m.noteStop(now)
 		}
@@ -124,24 +130,42 @@ func (h *history) member(id string) memberHistory {
 	return memberHistory{}
 }
 
-// observeMembers records the state of the other members.
-func (h *history) observeMembers(now time.Time, v *cluster.View, selfID string) {
+// maxSilentRounds returns how many rounds of gossip a heartbeat may take to reach every member.
+func maxSilentRounds(members int) int { return 2*bits.Len(uint(members)) + 1 }
+
+// observeMembers records the state of the other members. silentRounds returns for how many rounds of gossip a member's
+// heartbeat has been missing.
+func (h *history) observeMembers(now time.Time, v *cluster.View, selfID string, silentRounds func(id string) int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	maps.DeleteFunc(h.mu.members, func(id string, _ *memberHistory) bool { return v.Ring.Index(id) < 0 })
-	reachesNobody := len(v.Nodes) > 2 && !slices.ContainsFunc(v.Nodes, func(n cluster.Node) bool { return !n.Local() && n.Up() })
+	limit := maxSilentRounds(len(v.Nodes))
+	// When this node is cut off, the others' last heartbeats differ in age, so the limit is lower here.
+	isHeard := func(n cluster.Node) bool { return !n.Local() && n.Up() && silentRounds(n.ID) < limit-2 }
+	reachesNobody := len(v.Nodes) > 2 && !slices.ContainsFunc(v.Nodes, isHeard)
 	h.mu.isIsolated = h.mu.isIsolated || reachesNobody
 	for i := range v.Nodes {
-		if !v.Nodes[i].Local() {
-			m := h.observeMemberLocked(now, v, i, selfID)
+		if n := &v.Nodes[i]; !n.Local() {
+			m := h.observeMemberLocked(now, v, i, selfID, silentRounds(n.ID) >= limit)
 			m.isExcused = m.isExcused || reachesNobody
 		}
 	}
 }
 
-func (h *history) observeMemberLocked(now time.Time, v *cluster.View, i int, selfID string) *memberHistory {
+// observeMembers adds the current state of the other members to the history.
+func (in *Inspector) observeMembers(v *cluster.View, gossipInterval time.Duration) {
+	states := in.cluster.GossipStates()
+	in.history.observeMembers(run.Now(), v, in.store.Self.ID, func(id string) int {
+		if g, isKnown := states[id]; isKnown {
+			return int(run.Since(g.Seen) / max(gossipInterval, time.Second))
+		}
+		return 0
+	})
+}
+
+func (h *history) observeMemberLocked(now time.Time, v *cluster.View, i int, selfID string, isSilent bool) *memberHistory {
 	n := &v.Nodes[i]
-	s := sighting{isUp: n.Up(), hasAnnouncedStop: v.HasAnnouncedStop(i)}
+	s := sighting{isUp: n.Up(), hasAnnouncedStop: v.HasAnnouncedStop(i), isSilent: isSilent}
 	if remote := n.Peer.Remote(); remote.Node == n.ID {
 		s.boot = remote.Boot
 	}
@@ -188,5 +212,5 @@ func (in *Inspector) noteClosing(v *cluster.View, memberID string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	// Observe the member first, so that the notice is not taken for that of an earlier process.
-	h.observeMemberLocked(run.Now(), v, i, in.store.Self.ID).noteStop(run.Now())
+	h.observeMemberLocked(run.Now(), v, i, in.store.Self.ID, false).noteStop(run.Now())
 }

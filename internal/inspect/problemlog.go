@@ -38,6 +38,8 @@ type ProblemSources struct {
 	// Local returns all problems that this node can detect without sending a request. Polled also asks the members.
 	Local, Polled func() []condition.Condition
 	IsStopping    func() bool
+	// GossipInterval tells when a member's heartbeat is overdue.
+	GossipInterval time.Duration
 }
 
 // StartReportingProblems makes this node's own problems available to the other members. Until the node begins to stop,
@@ -57,7 +59,7 @@ func (in *Inspector) logProblems(sources ProblemSources) {
 	for in.life.SleepUnlessStopped(in.nextStatusCheckDelay()) {
 		in.gauges.Failures.Advance(run.Now())
 		if v := in.cluster.View(); v != nil {
-			in.history.observeMembers(run.Now(), v, in.store.Self.ID)
+			in.observeMembers(v, sources.GossipInterval)
 			in.updateSlowShare(v)
 		}
 		local := outage.addOutageConditions(sources.Local(), in.memberCount())

@@ -51,12 +51,19 @@ func (in *Inspector) isDueToAnnouncedStop(c condition.Condition, h *ClusterHealt
 // reconnectTime is how long the members may take to reach one that has restarted.
 const reconnectTime = 15 * time.Second
 
-// isReconnecting reports whether the member's links may be down because of an announced stop.
+// isReconnecting reports whether the member's links may be down because of an announced stop, or because it is a standby
+// that a deploy has just started to succeed an owner.
 func (in *Inspector) isReconnecting(v *cluster.View, i int) bool {
-	if v.Nodes[i].Local() {
-		return v.HasAnnouncedStop(i) || run.Since(in.started) < reconnectTime
+	n := &v.Nodes[i]
+	switch {
+	case v.HasAnnouncedStop(i):
+		return true
+	case n.Local():
+		return in.Uptime() < reconnectTime && (in.store.Self.Starts > 1 || v.Standing(i).Standby)
 	}
-	return v.HasAnnouncedStop(i) || run.Since(in.history.member(v.Nodes[i].ID).stopSeen) < reconnectTime
+	m := in.history.member(n.ID)
+	isNew := m.boot == 0 || in.HasRestartedWithin(n, reconnectTime)
+	return run.Since(m.stopSeen) < reconnectTime || (isNew && v.Standing(i).Standby)
 }
 
 // HasRestartedWithin reports whether this node has seen the member's process for less than d.

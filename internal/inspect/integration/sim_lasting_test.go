@@ -67,7 +67,7 @@ func TestSimMemberThatKeepsLosingItsNetworkBlamesNoOther(t *testing.T) {
 		for range 3 {
 			time.Sleep(30 * time.Second)
 			c.Partition([]int{2})
-			time.Sleep(20 * time.Second)
+			time.Sleep(8 * time.Second)
 			c.Heal()
 		}
 		time.Sleep(30 * time.Second)

@@ -82,7 +82,7 @@ func TestSimLogOfLostQuorumAdvisesLikeTheStatus(t *testing.T) {
 	}, func(c *kvtest.Cluster, log *clusterLog) {
 		c.Crash(1)
 		c.Crash(2)
-		text := log.after(c, time.Minute)
+		text := log.after(c, 50*time.Second)
 		require.Contains(c.T, statusOf(c).Advice, "restore the archive")
 		require.Contains(c.T, text, statusOf(c).Advice)
 	})
