@@ -19,6 +19,8 @@
 //	machines_test.go   rows: network links, clocks and disk volumes
 //	hosts_test.go      rows: resource limits, and archives in the host's directories
 //	setups_test.go     rows: set-ups that work but are misconfigured
+//	problems_test.go   rows: certificates, zones, slow calls, differences, and disks that are lost
+//	flapping_test.go   rows: faults that keep returning
 //	archive_test.go    rows: the backup archive
 //	restore_test.go    rows: restores from the backup archive
 //	copies_test.go     rows: data directories and their copies

@@ -44,6 +44,16 @@ var memberRows = []row{
 		remedy: func(w *world) { w.start(w.named("cannot do without %s: start")...) },
 	},
 	{
+		name: "most members have just gone down",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.Crash(1)
+			w.Crash(2)
+		},
+		says:   []string{"or wait if it is restarting or cut off"},
+		remedy: func(w *world) { w.start(w.named("cannot do without %s: start")...) },
+	},
+	{
 		name: "most members are permanently gone",
 		cause: func(w *world) {
 			w.form(0, 1, 2)

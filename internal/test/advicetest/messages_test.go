@@ -31,6 +31,9 @@ func (w *world) hear(parts ...string) {
 
 var relayedAdvice = regexp.MustCompile(`^\S+ reports: `)
 
+// conditionsOutsideAdvice name a remedy, but are not part of Status.Advice.
+var conditionsOutsideAdvice = []string{"flapping", "zones", "calls-slow", "members-differ"}
+
 // listen records the advice in the status of each running node.
 func (w *world) listen() {
 	for _, n := range w.Running() {
@@ -38,6 +41,11 @@ func (w *world) listen() {
 		// What another member reports about itself is recorded as that member's message.
 		own := slices.DeleteFunc(strings.Split(s.Advice, ". Also, "), relayedAdvice.MatchString)
 		w.noteFrom(n.Index, strings.Join(own, ". Also, "))
+		for _, p := range s.Problems {
+			if slices.Contains(conditionsOutsideAdvice, p.Condition) && !relayedAdvice.MatchString(p.Advice) {
+				w.noteFrom(n.Index, p.Advice)
+			}
+		}
 		if s.Change != nil {
 			w.noteFrom(n.Index, s.Change.Waiting)
 		}

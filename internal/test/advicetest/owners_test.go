@@ -65,6 +65,16 @@ var ownerRows = []row{
 		remedy: func(w *world) { w.Equal(2, w.culprit("%s does not answer; a standby")) },
 	},
 	{
+		name: "an owner is down, and there is no standby",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.Owners = 3 })
+			w.form(0, 1, 2)
+			w.Crash(2)
+		},
+		says:   []string{"and there is no standby"},
+		remedy: func(w *world) { w.start(w.culprit("%s does not answer, and there is no standby")) },
+	},
+	{
 		name: "an owner stops without a standby",
 		cause: func(w *world) {
 			formWithOwners(w)

@@ -23,6 +23,7 @@ import (
 var sources = []string{
 	"backup.go", "config.go", "health.go", "problems.go", "status.go", "backup/*.go", "topology/*.go",
 	"internal/backup/*/*.go", "internal/cluster/*.go", "internal/cluster/fleet/*.go", "internal/inspect/limits/*.go",
+	"internal/inspect/certificates.go", "internal/inspect/flapping.go", "internal/inspect/slowcalls.go", "internal/inspect/zones.go",
 	"internal/repair/*.go", "internal/repair/move/*.go", "internal/store/*.go", "internal/base/settings/environment.go",
 }
 

@@ -6,10 +6,15 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
+	"example.com/kvstore"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
@@ -67,7 +72,13 @@ func runPattern(t *testing.T, seed uint64, p pattern, v variant) {
 			w.workload.verify()
 		}
 
-		deploy := w.measure(w.runTrafficDuringDeploy)
+		if effort.IsTortureRun() {
+			w.runTrafficBeside(func() { time.Sleep(6 * time.Minute) }) // Slow calls are a problem only after minutes.
+		}
+		var statuses statusCount
+		statuses.add(c)
+		deploy := w.measure(func() { w.runTrafficBeside(func() { statuses.during(c, w.deploy) }) })
+		c.T.Logf("statuses: %d, with a warning: %d", statuses.all, statuses.warned)
 		c.T.Logf("deploy: %v", deploy)
 		if limit := p.budget.p99 + cmp.Or(p.deployAllowance, callDeployAllowance); deploy.p99 > limit {
 			c.T.Errorf("rolling deploy: the p99 is %v, and its budget is %v", deploy.p99, limit)
@@ -75,11 +86,48 @@ func runPattern(t *testing.T, seed uint64, p pattern, v variant) {
 	})
 }
 
-func (w *world) runTrafficDuringDeploy() {
+func (w *world) runTrafficBeside(work func()) {
 	var traffic sync.WaitGroup
 	defer traffic.Wait()
-	deployed := make(chan struct{})
-	defer close(deployed)
-	traffic.Go(func() { w.sendUntil(w.pattern.load, deployed) })
-	w.deploy()
+	done := make(chan struct{})
+	defer close(done)
+	traffic.Go(func() { w.sendUntil(w.pattern.load, done) })
+	work()
+}
+
+// A statusCount counts the statuses of a healthy cluster, and those with a warning, which fail the test.
+type statusCount struct{ all, warned int }
+
+// add checks the status of each node that is ready.
+func (s *statusCount) add(c *kvtest.Cluster) {
+	for _, n := range c.Running() {
+		db := n.DB()
+		if db == nil {
+			continue
+		}
+		status, err := db.Status(c.T.Context())
+		if err != nil || !status.Ready {
+			continue // The node is stopping or starting.
+		}
+		s.all++
+		isAlarm := func(p kvstore.Problem) bool { return p.Level >= slog.LevelWarn || p.Tolerable }
+		if slices.ContainsFunc(status.Problems, isAlarm) {
+			s.warned++
+			c.T.Errorf("%s raises a false alarm: %+v", status.NodeID, status.Problems)
+		}
+	}
+}
+
+// during checks the statuses while work runs.
+func (s *statusCount) during(c *kvtest.Cluster, work func()) {
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	var isDone atomic.Bool
+	defer isDone.Store(true)
+	watcher.Go(func() {
+		for ; !isDone.Load(); time.Sleep(probeInterval) {
+			s.add(c)
+		}
+	})
+	work()
 }
