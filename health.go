@@ -133,6 +133,9 @@ func (db *DB) checkServingState() error {
 		lacking = db.repair.PartitionsBehindOwnDataCentre().Union(lacking)
 	}
 	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
+		if v.Alone() {
+			return notReadyf("this node lacks data of %d partitions, and is the only member; the status has advice", n)
+		}
 		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice",
 			n)
 	}

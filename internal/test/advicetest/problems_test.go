@@ -137,6 +137,7 @@ var problemRows = []row{
 				time.Sleep(time.Second)
 			}
 			w.NotRegexp("other owners|backups of different", w.status(w.Node(0)).String())
+			w.ErrorContains(w.db().Health(w.ctx), "is the only member")
 		},
 		says: []string{"or keep what is left with"},
 		remedy: func(w *world) {
