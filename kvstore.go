@@ -50,6 +50,8 @@ type DB struct {
 	limits  limits.Monitor
 	// closed has capacity 1 and holds the result of Close once the node has closed.
 	closed chan error
+	// isDisconnecting is set once Close asks the other members to hang up.
+	isDisconnecting atomic.Bool
 	// lastUploadErr is the result of the final archive upload. It may be read once the node has closed.
 	lastUploadErr error
 
@@ -264,6 +266,7 @@ func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error
 		if drainTimeout > 0 {
 			_, _ = run.Wait(db.life.Context(), run.Now().Add(drainTimeout), db.life.Calls.Drained)
 		}
+		db.isDisconnecting.Store(true)
 		db.cluster.AnnounceClose()
 		db.life.Closing.Store(true)
 		db.waitAndLogIfSlow("calls that are running", func() { <-db.life.Calls.Drained })

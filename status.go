@@ -169,6 +169,10 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		return Status{}, ErrClosed
 	}
 	r := db.collectStatus(ctx, requestedStatus)
+	if db.isDisconnecting.Load() {
+		// The other members have hung up, so the status would report an outage.
+		return Status{}, ErrClosed
+	}
 	problems := db.findProblems(r)
 	db.inspect.LowerLevelsOfNormalOperation(problems, r.clusterHealth())
 	r.status.setProblems(problems, wording.For(ctx))

@@ -92,16 +92,18 @@ func expiryProblem(inUse []*x509.Certificate, now time.Time) (_ condition.Condit
 		kind = "CA certificate"
 	}
 	verb := "expires"
+	summary := "a certificate of this node expires soon"
 	level := slog.LevelWarn
 	if now.After(first.NotAfter) {
 		verb = "expired"
+		summary = "a certificate of this node has expired"
 		level = slog.LevelError
 	}
 	when := first.NotAfter.UTC().Format(time.RFC3339)
 	advice := fmt.Errorf("the %s %q of this node %s at %s; renew it before you restart this node, "+
 		"because an expired certificate allows no new connection", kind, first.Subject, verb, when)
 	c := condition.NewWarning("certificate", "a certificate of this node needs renewal", "the certificates of this node are renewed", advice)
-	c.Summary = fmt.Sprintf("a certificate of this node %s at %s", verb, when)
+	c.Summary = summary
 	return c.WithLevel(level), true
 }
 

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"context"
 	"maps"
 	"math/bits"
 	"slices"
@@ -193,13 +194,19 @@ func (h *history) observeProblems(now time.Time, selfID string, current []condit
 	h.mu.faults.addOnsets(now, present)
 }
 
-// AnnounceClose tells the reachable members that this node is about to close. It does not wait for their replies.
+// closingNoticeTimeout limits the wait for the members to confirm a notice, which closing the connection could discard.
+const closingNoticeTimeout = 100 * time.Millisecond
+
+// AnnounceClose tells the reachable members that this node is about to close.
 func (in *Inspector) AnnounceClose() {
 	v := in.cluster.View()
 	if v == nil || v.Self < 0 {
 		return
 	}
-	in.cluster.AskAll(v, replica.OpService, []byte(closingServicePrefix+in.store.Self.ID), nil, run.Now().Add(serviceTimeout))
+	awaitReplies := in.cluster.AskAll(v, replica.OpService, []byte(closingServicePrefix+in.store.Self.ID), nil, run.Now().Add(serviceTimeout))
+	ctx, cancel := context.WithTimeout(in.life.Context(), closingNoticeTimeout)
+	defer cancel()
+	awaitReplies(ctx)
 }
 
 // noteClosing records that a member has said that it is about to close.
