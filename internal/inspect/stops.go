@@ -23,7 +23,10 @@ func (in *Inspector) LowerLevelsOfNormalOperation(problems []condition.Condition
 
 func (in *Inspector) isDueToAnnouncedStop(c condition.Condition, h *ClusterHealth) bool {
 	v := h.View
-	isRestarting := func(id string) bool { return v.HasAnnouncedStop(v.Ring.Index(id)) }
+	isRestarting := func(id string) bool {
+		// A member may stop and reconnect while the status is collected, and the view then shows no stop.
+		return v.HasAnnouncedStop(v.Ring.Index(id)) || run.Since(in.history.member(id).stopSeen) < maxStatusDuration
+	}
 	switch {
 	case c.Source != condition.Observed:
 		return false
@@ -48,8 +51,12 @@ func (in *Inspector) isDueToAnnouncedStop(c condition.Condition, h *ClusterHealt
 	return false
 }
 
-// reconnectTime is how long the members may take to reach one that has restarted.
-const reconnectTime = 15 * time.Second
+const (
+	// maxStatusDuration is about the longest time that collecting a status takes.
+	maxStatusDuration = 3 * time.Second
+	// reconnectTime is how long the members may take to reach one that has restarted.
+	reconnectTime = 15 * time.Second
+)
 
 // isReconnecting reports whether the member's links may be down because of an announced stop, or because it is a standby
 // that a deploy has just started to succeed an owner.
