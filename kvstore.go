@@ -50,6 +50,8 @@ type DB struct {
 	limits  limits.Monitor
 	// closed has capacity 1 and holds the result of Close once the node has closed.
 	closed chan error
+	// isDisconnecting is set once Close asks the other members to hang up.
+	isDisconnecting atomic.Bool
 	// lastUploadErr is the result of the final archive upload. It may be read once the node has closed.
 	lastUploadErr error
 
@@ -196,7 +198,7 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 		db.watches.RegisterHandler()
 	}
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.newLoadGauges(), db.access.Sum)
-	db.inspect.AnnounceSettings(o.clusterWideSettings())
+	db.inspect.AnnounceSettings(o.clusterWideSettings(), o.Proxy)
 	db.clients = serve.New(life, db.cluster, clientHandler{db}, db.access)
 	return db.cluster.Listen()
 }
@@ -261,9 +263,11 @@ func (db *DB) Close() error {
 func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error {
 	db.waitAndLogIfSlow("calls of clients", db.clients.Drain)
 	if db.life.Calls.RefuseNewCalls() {
+		db.inspect.AnnounceClose()
 		if drainTimeout > 0 {
 			_, _ = run.Wait(db.life.Context(), run.Now().Add(drainTimeout), db.life.Calls.Drained)
 		}
+		db.isDisconnecting.Store(true)
 		db.cluster.AnnounceClose()
 		db.life.Closing.Store(true)
 		db.waitAndLogIfSlow("calls that are running", func() { <-db.life.Calls.Drained })
