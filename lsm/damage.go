@@ -153,7 +153,7 @@ func (f *tableFile) noteReadError(err error) error {
 // volume is not mounted.
 func (f *tableFile) isAbsentFromListing() bool {
 	names, err := f.t.o.FS.List(path.Dir(f.name()))
-	return err == nil && !slices.Contains(names, path.Base(f.name()))
+	return err == nil && !f.t.files.away.Load() && !slices.Contains(names, path.Base(f.name()))
 }
 
 // checkColdVolume returns an error if f is a cold table and the whole cold directory is unreadable.

@@ -436,6 +436,8 @@ func (o *runWriter) beginTable(s int) error {
 		if err := o.t.makeColdDir(); err != nil {
 			return err
 		}
+	} else if err := o.t.files.pathError(); err != nil {
+		return fmt.Errorf("lsm: creating a table: %w", err)
 	}
 	id := o.t.allocFileNumber()
 	if o.run == 0 || s != o.slice {

@@ -19,7 +19,7 @@ type leftoverFiles struct {
 
 // removeOrRetryLater removes an obsolete file, or queues it for a retry. The file name must never be reused.
 func (t *Tree) removeOrRetryLater(name string) {
-	err := t.o.FS.Remove(name)
+	err := t.files.remove(name)
 	if isRemovedOrMissing(err) {
 		return
 	}
@@ -39,7 +39,7 @@ func (t *Tree) removeLeftovers() {
 	t.leftovers.Unlock()
 	gone := map[string]bool{}
 	for _, name := range names {
-		gone[name] = isRemovedOrMissing(t.o.FS.Remove(name))
+		gone[name] = isRemovedOrMissing(t.files.remove(name))
 	}
 	t.leftovers.Lock()
 	defer t.leftovers.Unlock()

@@ -37,11 +37,17 @@ type fileGuard struct {
 	// unsaved is the error for writers while the data of a lost file could not be saved, or nil.
 	unsaved  atomic.Pointer[diskFaultError]
 	lastLoss atomic.Pointer[fileLoss]
+	// away is set from a check that finds the directory missing or foreign until one finds it the tree's again.
+	// Meanwhile the tree creates and removes no table or segment, since the path may lead to another tree.
+	away atomic.Bool
 
 	// lock is a channel used as a mutex. It is held during a check, and guards the remaining fields.
 	lock   chan struct{}
 	sizes  map[uint64]int64 // size of each segment at the last check
 	groups uint64           // number of commit groups at the last check
+	// mayBeCopy is set once the directory was missing, until its manifest and WAL are written again. What returns to
+	// the path may be a copy, which the open files do not belong to.
+	mayBeCopy bool
 	// newLock is the lock on the file that has replaced a deleted lock file, or nil.
 	newLock  io.Closer
 	closed   bool
@@ -103,7 +109,7 @@ func (g *fileGuard) check() error {
 	segment, segmentErr := g.findLostSegment()
 	manifestSuspect, manifestErr := t.manifest.MayBeLost()
 	var err error
-	if segment != nil || manifestSuspect {
+	if segment != nil || manifestSuspect || g.mayBeCopy {
 		err = g.saveIfLost(segment)
 	} else if segmentErr != nil || manifestErr != nil {
 		err = errUnproven
@@ -137,6 +143,22 @@ func (g *fileGuard) writeError() error {
 		return err
 	}
 	return nil
+}
+
+// pathError returns a temporary error while the tree's path may not lead to its directory.
+func (g *fileGuard) pathError() error {
+	if g.away.Load() {
+		return base.Unwritable(fmt.Errorf("%s: %w", g.t.dir, errDirMissing))
+	}
+	return nil
+}
+
+// remove removes a file, unless its name may now belong to another tree.
+func (g *fileGuard) remove(name string) error {
+	if err := g.pathError(); err != nil {
+		return err
+	}
+	return g.t.o.FS.Remove(name)
 }
 
 // A lostSegment is a WAL segment whose file seems to be missing or truncated.
@@ -179,8 +201,15 @@ func (g *fileGuard) isSegmentNeeded(number uint64) bool {
 func (g *fileGuard) saveIfLost(segment *lostSegment) error {
 	t := g.t
 	names, err := g.restoreManifestIfLost()
-	if err != nil || segment == nil {
+	switch {
+	case err != nil:
 		return err
+	case g.mayBeCopy:
+		err := g.replaceLog()
+		g.mayBeCopy = err != nil
+		return err
+	case segment == nil:
+		return nil
 	}
 	loss := segment.err
 	if errors.Is(loss, fs.ErrNotExist) {
@@ -191,15 +220,35 @@ func (g *fileGuard) saveIfLost(segment *lostSegment) error {
 		loss = fmt.Errorf("%s was deleted", path.Join(t.dir, name))
 	}
 	g.reportLoss(loss)
-	// The segment that was prepared in advance may be lost too.
-	_, err = t.log.StopRecyclingOldSegments()
-	if err == nil {
-		err = t.flushAll(&rotationRequest{force: true})
-	}
-	if err != nil {
+	if err := g.replaceLog(); err != nil {
 		return fmt.Errorf("%v, and its data cannot be saved yet: %w", loss, err)
 	}
 	return nil
+}
+
+// replaceLog flushes the memtables, so that the WAL starts in a new file.
+func (g *fileGuard) replaceLog() error {
+	// The segment that was prepared in advance may be lost too.
+	if _, err := g.t.log.StopRecyclingOldSegments(); err != nil {
+		return err
+	}
+	return g.t.flushAll(&rotationRequest{force: true})
+}
+
+// noteMissingDirectory returns an error that has writes refused, unless the directory was only moved or unmounted. The
+// open files still hold the data then. The caller holds t.editLock.
+func (g *fileGuard) noteMissingDirectory() error {
+	t := g.t
+	g.mayBeCopy = true
+	first := !g.away.Swap(true)
+	if !t.manifest.IsLinked() {
+		return fmt.Errorf("%s: %w", t.dir, errDirMissing)
+	}
+	if first {
+		t.o.Logger.Warn("lsm: the directory was moved or unmounted; writes will pause once the memtable is full. "+
+			"Put it back, or restart with its new path", "directory", t.dir)
+	}
+	return errUnproven
 }
 
 // restoreManifestIfLost checks that the directory is still the tree's, and rewrites the manifest if it is lost. It
@@ -211,7 +260,7 @@ func (g *fileGuard) restoreManifestIfLost() (names []string, err error) {
 	segments := t.log.SegmentFiles()
 	names, err = t.o.FS.List(t.dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("%s: %w", t.dir, errDirMissing)
+		return nil, g.noteMissingDirectory()
 	}
 	if err != nil || t.manifest.Err() != nil {
 		return nil, errUnproven
@@ -221,7 +270,13 @@ func (g *fileGuard) restoreManifestIfLost() (names []string, err error) {
 	case err != nil, condition == manifest.Missing && slices.Contains(names, base.ManifestName):
 		return nil, errUnproven
 	case !isOwnDirectory(condition, surveyFiles(names, t.manifest.State(), segments, t.nextFile.Load())):
+		g.away.Store(true)
 		return nil, fmt.Errorf("%s: %w", t.dir, errDirForeign)
+	}
+	g.away.Store(false)
+	switch {
+	case condition == manifest.Intact && g.mayBeCopy:
+		return names, t.writeManifest(t.manifest.Restore)
 	case condition == manifest.Intact:
 		return names, nil
 	}
@@ -300,7 +355,7 @@ func isOwnDirectory(condition manifest.FileCondition, s fileSurvey) bool {
 // earlier releases, or other hosts on a network volume.
 func (g *fileGuard) restoreLockFile() {
 	t := g.t
-	if t.failure() != nil || g.unsaved.Load() != nil {
+	if t.failure() != nil || g.unsaved.Load() != nil || g.away.Load() {
 		return
 	}
 	name := path.Join(t.dir, base.LockName)

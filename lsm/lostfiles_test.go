@@ -217,7 +217,7 @@ func TestNoFalseAlarm(t *testing.T) {
 	}
 }
 
-// TestDirectoryTakenAway: a tree takes no writes without its directory, and writes nothing to another one.
+// TestDirectoryTakenAway: a tree resumes when its directory returns, and writes nothing to another one.
 func TestDirectoryTakenAway(t *testing.T) {
 	t.Run("unmounted for a while", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
@@ -233,7 +233,7 @@ func TestDirectoryTakenAway(t *testing.T) {
 			synctest.Wait()
 			away.Store(true)
 			time.Sleep(time.Minute)
-			require.ErrorContains(t, tree.Put(key(0), nil), "is its volume mounted?")
+			require.ErrorContains(t, tree.Flush(), "is its volume mounted?")
 			away.Store(false)
 			time.Sleep(2 * fileCheckInterval)
 			c.plus(fill(t, tree, 10, 10)).whole(t, "back", tree)

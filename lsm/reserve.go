@@ -148,7 +148,7 @@ func (t *Tree) isFlushReserveLow(n int64) bool {
 func (t *Tree) prepareSegment() error {
 	t.reserve.lock <- struct{}{}
 	defer func() { <-t.reserve.lock }()
-	if t.reserve.file == nil {
+	if t.reserve.file == nil || t.files.away.Load() {
 		return nil
 	}
 	return t.log.PrepareNextSegment()
@@ -159,6 +159,9 @@ func (t *Tree) prepareSegment() error {
 //
 // beginSegment does not take t.reserve.lock, so that commits never wait for I/O on the reserve file.
 func (t *Tree) beginSegment(group []byte) error {
+	if err := t.files.pathError(); err != nil {
+		return fmt.Errorf("lsm: creating a log segment: %w", err)
+	}
 	if t.reserve.released.Load() {
 		return t.log.RotateWithoutPrealloc(group)
 	}

@@ -201,6 +201,12 @@ func (f *faultyFile) KeepInPlace() (notTooLate bool) {
 	return !ok || copied.KeepInPlace()
 }
 
+// IsLinked bypasses the hook, because it does not change the file.
+func (f *faultyFile) IsLinked() bool {
+	file, ok := f.file.(interface{ IsLinked() bool })
+	return ok && file.IsLinked()
+}
+
 // ReadAhead bypasses the hook, because it does not change the file.
 func (f *faultyFile) ReadAhead(off, n int64) { f.file.ReadAhead(off, n) }
 

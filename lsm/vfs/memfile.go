@@ -46,6 +46,13 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
+// IsLinked reports whether the file has a name in some directory.
+func (f *memFile) IsLinked() bool {
+	f.fs.mu.RLock()
+	defer f.fs.mu.RUnlock()
+	return f.node.links > 0
+}
+
 func (f *memFile) Truncate(size int64) error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math"
 	"os"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -46,6 +47,16 @@ func lockFile(f *os.File) error {
 
 func unlockFile(f *os.File) error {
 	return retryOnEINTR(func() error { return unix.Flock(int(f.Fd()), unix.LOCK_UN) })
+}
+
+// IsLinked reports whether the file is known to have a name in some directory.
+func (f *osFile) IsLinked() bool {
+	info, err := f.file.Stat()
+	if err != nil {
+		return false
+	}
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	return ok && stat.Nlink > 0
 }
 
 func freeBytes(dir string) (int64, error) {

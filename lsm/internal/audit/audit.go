@@ -219,6 +219,12 @@ func (f *auditedFile) KeepInPlace() (notTooLate bool) {
 	return !ok || copied.KeepInPlace()
 }
 
+// IsLinked forwards the question whether the file still has a name, if the wrapped file can answer it.
+func (f *auditedFile) IsLinked() bool {
+	file, ok := f.File.(interface{ IsLinked() bool })
+	return ok && file.IsLinked()
+}
+
 func (f *auditedFile) Sync() error     { return f.noteSync(f.File.Sync()) }
 func (f *auditedFile) SyncData() error { return f.noteSync(f.File.SyncData()) }
 

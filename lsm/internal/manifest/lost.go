@@ -68,6 +68,12 @@ func (m *Manifest) Examine() (FileCondition, error) {
 	return Foreign, nil
 }
 
+// IsLinked reports whether the open file is known to have a name, perhaps in a directory that was moved.
+func (m *Manifest) IsLinked() bool {
+	f, ok := m.f.(interface{ IsLinked() bool })
+	return ok && f.IsLinked()
+}
+
 // Restore replaces the file by one with the current state.
 func (m *Manifest) Restore() error {
 	if m.err != nil {
