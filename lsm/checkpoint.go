@@ -428,9 +428,9 @@ func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err erro
 	if !finished && slices.Contains(names, base.LockName) {
 		// Lock the directory, since a tree may be using it. Finished checkpoints are exempt, so that several
 		// readers can inspect one at once.
-		lock, failed := fsys.Lock(path.Join(dir, base.LockName))
+		lock, failed := lockDirectory(fsys, dir)
 		if failed != nil {
-			return Report{}, nil, fmt.Errorf("lsm: locking %s: %w", dir, failed)
+			return Report{}, nil, failed
 		}
 		defer func() { err = errors.Join(err, lock.Close()) }()
 	}

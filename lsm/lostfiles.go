@@ -48,6 +48,8 @@ type fileGuard struct {
 	// mayBeCopy is set once the directory was missing, until its manifest and WAL are written again. What returns to
 	// the path may be a copy, which the open files do not belong to.
 	mayBeCopy bool
+	// hasLockFile is false for a file system that locks without a file.
+	hasLockFile bool
 	// newLock is the lock on the file that has replaced a deleted lock file, or nil.
 	newLock  io.Closer
 	closed   bool
@@ -355,7 +357,7 @@ func isOwnDirectory(condition manifest.FileCondition, s fileSurvey) bool {
 // earlier releases, or other hosts on a network volume.
 func (g *fileGuard) restoreLockFile() {
 	t := g.t
-	if t.failure() != nil || g.unsaved.Load() != nil || g.away.Load() {
+	if !g.hasLockFile || t.failure() != nil || g.unsaved.Load() != nil || g.away.Load() {
 		return
 	}
 	name := path.Join(t.dir, base.LockName)

@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -290,8 +291,11 @@ func TestLockFileRemoved(t *testing.T) {
 	_, err = Check(dir)
 	require.ErrorIs(t, err, ErrLocked)
 
+	require.NoError(t, os.WriteFile(lockName, nil, 0o600))
+	_, _, err = Inspect(vfs.OS, dir, "")
+	require.ErrorIs(t, err, ErrLocked)
+
 	// An earlier release knows only the lock file.
-	require.NoError(t, os.Remove(lockName))
 	tree.files.lock <- struct{}{}
 	tree.files.restoreLockFile()
 	<-tree.files.lock
@@ -305,4 +309,21 @@ func TestLockFileRemoved(t *testing.T) {
 	tree, err = Open(dir, small(vfs.OS))
 	require.NoError(t, err)
 	require.NoError(t, tree.Close())
+}
+
+// A locklessFS leaves locking to its user, and creates no lock file.
+type locklessFS struct{ vfs.FS }
+
+func (locklessFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil }
+
+func TestFileSystemWithoutLockFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log sharedLog
+		o := small(locklessFS{vfs.NewMem(1)})
+		o.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		tree := open(t, o)
+		time.Sleep(time.Minute)
+		require.NoError(t, tree.Close())
+		require.Empty(t, log.String())
+	})
 }

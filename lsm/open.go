@@ -279,6 +279,7 @@ func (r *recovery) listFiles() error {
 		return fmt.Errorf("lsm: listing the directory: %w", err)
 	}
 	r.names = names
+	r.t.files.hasLockFile = slices.Contains(names, base.LockName)
 	for _, name := range names {
 		if n, ok := base.ParseTableName(name); ok {
 			r.tables = append(r.tables, n)
