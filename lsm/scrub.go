@@ -57,7 +57,7 @@ func (t *Tree) scrub(ctx context.Context, remaining scrubProgress, done func(id 
 		t.unpin(f)
 		switch {
 		case err == nil:
-		case errors.Is(err, ErrCorrupt), errors.Is(err, base.ErrUnreadable) && !errors.Is(err, errColdGone):
+		case errors.Is(err, ErrCorrupt), isFailedRead(err):
 			damage = append(damage, err)
 		case errors.Is(err, ErrClosed), errors.Is(err, ErrExhausted), ctx.Err() != nil:
 			return errors.Join(append(damage, err)...)

@@ -31,6 +31,11 @@ const (
 // errCannotOpen marks an ErrUnreadable that came from opening a table rather than from reading it.
 var errCannotOpen = errors.New("opening a table")
 
+// isFailedRead reports whether err came from reading an open table on a volume that seems to be there.
+func isFailedRead(err error) bool {
+	return errors.Is(err, base.ErrUnreadable) && !errors.Is(err, errCannotOpen) && !errors.Is(err, errColdGone)
+}
+
 // unreadableTables tracks the tables that have had an I/O error, and have not been read successfully since.
 type unreadableTables struct {
 	// notify is set by diskhealth.Watch. Without it, Options.Isolate quarantines a table after one failed reread.
@@ -109,7 +114,7 @@ func (u *unreadableTables) rereadDue(now time.Duration) (next time.Duration) {
 		case err == nil:
 		case notify != nil:
 			(*notify)()
-		case s.f.t.quarantineEnabled() && !errors.Is(err, errCannotOpen) && !errors.Is(err, errColdGone):
+		case s.f.t.quarantineEnabled() && isFailedRead(err):
 			s.f.markUnrecoverable(err)
 			u.remove(s)
 		}

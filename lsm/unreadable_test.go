@@ -3,6 +3,7 @@ package lsm
 import (
 	"io/fs"
 	"math"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -113,5 +114,28 @@ func TestCompactionsAvoidUnreadableTable(t *testing.T) {
 		broken.Store(false)
 		c.whole(t, "readable again", tree)
 		require.NoError(t, tree.Close())
+	})
+}
+
+// TestScrubReportsOneFailedOpen: a volume that fails every open yields one error, not one for each table.
+func TestScrubReportsOneFailedOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk, _ := damagedDisk(t, 60)
+		var broken atomic.Bool
+		o := small(vfs.Faulty(disk, func(op vfs.Op) error {
+			if broken.Load() && op.Kind == vfs.OpOpen && isTable(op) {
+				return syscall.EIO
+			}
+			return nil
+		}))
+		o.MaxOpenFiles = 1
+		o.pick = neverPick
+		tree := open(t, o)
+		defer tree.Close()
+		synctest.Wait()
+		broken.Store(true)
+		err := tree.Scrub(t.Context())
+		require.ErrorIs(t, err, syscall.EIO)
+		require.Equal(t, 1, strings.Count(err.Error(), "opening a table"))
 	})
 }
