@@ -6,7 +6,6 @@ import (
 	"errors"
 	"math"
 	"os"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -51,12 +50,12 @@ func unlockFile(f *os.File) error {
 
 // IsLinked reports whether the file is known to have a name in some directory.
 func (f *osFile) IsLinked() bool {
-	info, err := f.file.Stat()
-	if err != nil {
-		return false
-	}
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	return ok && stat.Nlink > 0
+	var stat unix.Stat_t
+	var statErr error
+	err := f.raw.Control(func(fd uintptr) {
+		statErr = retryOnEINTR(func() error { return unix.Fstat(int(fd), &stat) })
+	})
+	return err == nil && statErr == nil && stat.Nlink > 0
 }
 
 func freeBytes(dir string) (int64, error) {
