@@ -48,6 +48,16 @@ func unlockFile(f *os.File) error {
 	return retryOnEINTR(func() error { return unix.Flock(int(f.Fd()), unix.LOCK_UN) })
 }
 
+// IsLinked reports whether the file is known to have a name in some directory.
+func (f *osFile) IsLinked() bool {
+	var stat unix.Stat_t
+	var statErr error
+	err := f.raw.Control(func(fd uintptr) {
+		statErr = retryOnEINTR(func() error { return unix.Fstat(int(fd), &stat) })
+	})
+	return err == nil && statErr == nil && stat.Nlink > 0
+}
+
 func freeBytes(dir string) (int64, error) {
 	var s unix.Statfs_t
 	if err := retryOnEINTR(func() error { return unix.Statfs(dir, &s) }); err != nil {
