@@ -230,7 +230,7 @@ func (s Status) sharedProblems() (all []condition.Condition) {
 	for _, m := range s.Members {
 		if m.RefusesWrites {
 			advice := fmt.Errorf("%s takes no writes; make space on its volume, which may also lack inodes or quota, "+
-				"or check its disk and restart it", m.ID)
+				"or check its disk. Its log says whether it needs a restart", m.ID)
 			all = append(all,
 				condition.NewWarning("no-writes", "rejects writes", "no longer reports rejecting writes", advice).ForMember(m.ID))
 		}
@@ -310,7 +310,8 @@ func (s Status) label(p Problem) string {
 		return "note"
 	}
 	switch p.Condition {
-	case "grants", "links", "no-writes", "slow-disk", "archive", "archive-behind", "limit", "backlog", "flapping", "calls-slow":
+	case "grants", "links", "no-writes", "slow-disk", "archive", "archive-behind", "limit", "backlog", "flapping", "calls-slow",
+		"disk-errors", "files-deleted":
 		return "warning"
 	}
 	return "advice"

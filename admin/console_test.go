@@ -199,6 +199,17 @@ func TestOnlyMemberIsNotSentToOtherReplicas(t *testing.T) {
 	require.Contains(t, withoutRemediesThatNeedPeers(events)[0].Remedy, "No other member has the data")
 }
 
+func TestPassingDiskFaultsPromiseNoRebuild(t *testing.T) {
+	for message, want := range map[string]string{
+		"lsm: a table cannot be read; it will be read again":                          "keeps its files",
+		"lsm: a flush failed with a disk error and will be retried; check the volume": "resumes by itself",
+		"lsm: a flush ran out of resources and will be retried":                       "open files",
+		"lsm: another program has deleted the lock file, which is never stale":        "clean-up jobs",
+	} {
+		require.Contains(t, remedyFor(message), want)
+	}
+}
+
 func TestAMetricThatIsNoNumberSpoilsNothing(t *testing.T) {
 	h := Handler(open(t, nil), &Options{Metrics: func() []Metric {
 		return []Metric{{Name: "b", Value: math.NaN()}, {Name: "a", Labels: map[string]string{"n": "1"}}, {Name: "b", Labels: map[string]string{"n": "2"}}}

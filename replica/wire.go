@@ -76,7 +76,7 @@ const Behind Status = 40
 // String returns the text used for the status in error messages.
 func (s Status) String() string {
 	names := [...]string{"ok", "superseded", "stale epoch", "not an owner", "not ready", "overloaded", "no space",
-		"read-only after a failed sync", "copy damaged", "clock skew", "invalid request", "outcome unknown"}
+		"read-only after a disk error", "copy damaged", "clock skew", "invalid request", "outcome unknown"}
 	switch {
 	case int(s) < len(names):
 		return names[s]

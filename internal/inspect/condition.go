@@ -80,8 +80,7 @@ func (in *Inspector) WALStallThreshold() time.Duration { return in.life.MaxReque
 
 // ownStatus returns whether this node rejects writes, and which data it lacks.
 func (in *Inspector) ownStatus(v *cluster.View) replica.ConditionReply {
-	refuses := in.store.Engine().Refuses() || in.store.RecentlyRanOutOfSpace() || in.store.Throttle.RecentWALLatency() > in.WALStallThreshold()
-	p := replica.ConditionReply{Refuses: refuses}
+	p := replica.ConditionReply{Refuses: in.refusesWrites()}
 	incomplete := v.Held
 	needed := v.Held.Intersect(in.repair.PartitionsAwaitingRepair().Union(in.store.Moves.PartitionsToStream(v.Place)))
 	if in.cluster.IsReadableFromOwnDataCentre() {

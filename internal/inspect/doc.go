@@ -9,6 +9,7 @@
 //	connectivity between members                            links.go
 //	settings that differ between members                    settings.go
 //	problems with members, quorums and failing calls        problems.go
+//	disk errors and deleted files                           disk.go
 //	certificates that expire                                certificates.go, tlsidentity.go
 //	what this node has seen of the members                  history.go
 //	faults that keep returning                              flapping.go

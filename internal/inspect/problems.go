@@ -28,8 +28,8 @@ const (
 	keysPerFailure = 1000
 )
 
-// ServingProblems returns the problems with this node's readiness, data and calls. notReady is nil if the node is
-// ready, and otherwise the advice.
+// ServingProblems returns the problems with this node's readiness, data, disks and calls. notReady is nil if the node
+// is ready, and otherwise the advice.
 func (in *Inspector) ServingProblems(notReady error) (all []condition.Condition) {
 	if notReady != nil {
 		c := condition.NewWarning("not-ready", "this node is not ready", "this node is ready", notReady)
@@ -46,6 +46,7 @@ func (in *Inspector) ServingProblems(notReady error) (all []condition.Condition)
 			all = append(all, rebuildingProblem(v, in.store.Self.ID, lost))
 		}
 	}
+	all = append(all, diskProblems(in.store.Disk.Report(), in.refusesWrites())...)
 	if f := in.gauges.Failures.LastMinute(); f.FailedCalls >= minFailedCalls && f.FailedKeys*keysPerFailure >= f.Keys {
 		advice := wording.Errorf("calls are failing: %d in the last minute at this node; {DB.SlowCalls|'kvctl slow'} shows why", f.FailedCalls)
 		c := condition.NewWarning(callsFailing, "calls are failing", "calls have stopped failing", advice)

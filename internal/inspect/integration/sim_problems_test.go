@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/replica"
 )
 
@@ -78,6 +80,26 @@ func stagedProblems() map[string]stagedProblem {
 					put(c)
 				}
 			}},
+		// The engine logs the next two in its own words.
+		"disk errors": {condition: "disk-errors", member: "n2", loggedAt: []int{}, notInAdvice: true,
+			configure: atN2(func(o *kvstore.Options) {
+				o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
+					if op.Kind == vfs.OpCreate && strings.HasSuffix(op.Name, ".table") {
+						return syscall.EACCES
+					}
+					return nil
+				})
+			}),
+			cause: func(c *kvtest.Cluster) { require.Error(c.T, probe.Flush(c.Node(2).DB())) }},
+		"files deleted": {condition: "files-deleted", member: "n2", loggedAt: []int{}, notInAdvice: true, cause: func(c *kvtest.Cluster) {
+			dir := probe.DataDir("/node")
+			for _, name := range must(c.Node(2).Disk().List(dir)) {
+				if strings.HasSuffix(name, ".log") {
+					require.NoError(c.T, c.Node(2).Disk().Remove(dir+"/"+name))
+				}
+			}
+			time.Sleep(10 * time.Second)
+		}},
 		"cold directory": {condition: "cold-dir", member: "n2", alertsAt: n2,
 			configure: atN2(func(o *kvstore.Options) {
 				o.ColdDir = "/cold"

@@ -21,6 +21,7 @@
 //	setups_test.go     rows: set-ups that work but are misconfigured
 //	problems_test.go   rows: certificates, zones, slow calls, differences, and disks that are lost
 //	flapping_test.go   rows: faults that keep returning
+//	disk_test.go       rows: disk errors and deleted files
 //	archive_test.go    rows: the backup archive
 //	restore_test.go    rows: restores from the backup archive
 //	copies_test.go     rows: data directories and their copies

@@ -32,7 +32,7 @@ func (w *world) hear(parts ...string) {
 var relayedAdvice = regexp.MustCompile(`^\S+ reports: `)
 
 // conditionsOutsideAdvice name a remedy, but are not part of Status.Advice.
-var conditionsOutsideAdvice = []string{"flapping", "zones", "calls-slow", "members-differ"}
+var conditionsOutsideAdvice = []string{"flapping", "zones", "calls-slow", "members-differ", "disk-errors", "files-deleted"}
 
 // listen records the advice in the status of each running node.
 func (w *world) listen() {

@@ -26,7 +26,7 @@ type row struct {
 var table = slices.Concat(
 	memberRows, changeRows, ownerRows, versionRows,
 	foundingRows, voteRows, networkRows, settingRows, setupRows, argumentRows,
-	machineRows, limitRows, problemRows, flappingRows,
+	machineRows, limitRows, problemRows, flappingRows, diskRows,
 	archiveRows, volumeRows, restoreRows,
 	directoryRows, copyRows, seriesRows,
 )

@@ -1,0 +1,38 @@
+package inspect
+
+import (
+	"fmt"
+	"time"
+
+	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/base/diskhealth"
+)
+
+// lostFileNotice is how long a deleted log or manifest stays listed. The job that deleted it will run again.
+const lostFileNotice = 24 * time.Hour
+
+// diskProblems returns the problems that a node's disk report shows. They are not logged, because the engine logs each
+// error itself. A failed write is omitted while the node refuses writes, which is a problem of its own.
+func diskProblems(r diskhealth.Report, refusesWrites bool) (all []condition.Condition) {
+	add := func(name, summary string, advice error) {
+		all = append(all, condition.NewUnlogged(name, summary, advice).WithUrgency(condition.Listed))
+	}
+	switch {
+	case len(r.Unreadable) > 0:
+		add("disk-errors", "this node cannot read some of its tables", fmt.Errorf("tables cannot be read, and are kept; "+
+			"check that the volume of this node is mounted and sound: %w", r.Unreadable[0].Err))
+	case r.Retrying != nil && !refusesWrites:
+		add("disk-errors", "this node has disk errors", fmt.Errorf("background work has failed with a disk error and will be retried; "+
+			"check the volume of this node before it has to refuse writes: %w", r.Retrying))
+	}
+	if r.LostFile != nil && r.LostFileAge < lostFileNotice {
+		add("files-deleted", "another program has deleted or truncated a data file of this node",
+			fmt.Errorf("%w; keep clean-up jobs and log rotation out of the data directory of this node, whose *.log files are data", r.LostFile))
+	}
+	return all
+}
+
+// refusesWrites reports whether this node's volume is full, or its disk has failed or hangs.
+func (in *Inspector) refusesWrites() bool {
+	return in.store.Engine().Refuses() || in.store.RecentlyRanOutOfSpace() || in.store.Throttle.RecentWALLatency() > in.WALStallThreshold()
+}
