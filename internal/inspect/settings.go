@@ -69,9 +69,11 @@ func (in *Inspector) FetchProfiles(ctx context.Context, v *cluster.View) *Profil
 }
 
 // isSteady reports whether the member has answered, is not stopping, and has run for longer than a deploy pauses.
+// A member that has joined since v was taken may have answered too.
 func (p *Profiles) isSteady(v *cluster.View, memberID string) bool {
 	r, hasAnswered := p.reports[memberID]
-	return hasAnswered && !v.HasAnnouncedStop(v.Ring.Index(memberID)) && p.now.Sub(r.Started) >= cluster.RollingRestartPause
+	i := v.Ring.Index(memberID)
+	return hasAnswered && i >= 0 && !v.HasAnnouncedStop(i) && p.now.Sub(r.Started) >= cluster.RollingRestartPause
 }
 
 // MismatchedSettings maps each setting name to the members that disagree with this node about it. It returns nil

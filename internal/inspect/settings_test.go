@@ -2,8 +2,14 @@ package inspect
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
 )
 
 func TestDifferenceBesideAnOlderMember(t *testing.T) {
@@ -13,4 +19,14 @@ func TestDifferenceBesideAnOlderMember(t *testing.T) {
 	require.Empty(t, p.DescribeDifference("Sync", ""))
 	p.isQuiet = false
 	require.Empty(t, p.DescribeDifference("Version", "older"))
+}
+
+func TestAnswerOfAMemberThatHasJustJoined(t *testing.T) {
+	r, err := ring.New(8, 1, []ring.Node{{ID: "n0", Weight: 1}})
+	require.NoError(t, err)
+	epoch := &topology.Epoch{Ring: r, Members: make([]topology.Member, 1)}
+	v := &cluster.View{Place: &store.Place{Epoch: epoch}, Nodes: make([]cluster.Node, 1)}
+	p := &Profiles{now: time.Unix(0, 0), reports: map[string]settingsReport{"n0": {}, "n1": {}}}
+	require.True(t, p.isSteady(v, "n0"))
+	require.False(t, p.isSteady(v, "n1"))
 }
