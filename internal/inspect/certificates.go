@@ -25,6 +25,8 @@ const (
 	// shorter certificateRecheckInterval applies, so that its renewal shows promptly.
 	certificateCheckInterval   = time.Minute
 	certificateRecheckInterval = 5 * time.Second
+	// callbackStopTimeout is how long a closing node waits for a TLS callback that ignores its context.
+	callbackStopTimeout = time.Second
 )
 
 // WatchCertificates checks in the background when this node's certificates expire. host is the name at which other
@@ -39,9 +41,7 @@ func (in *Inspector) WatchCertificates(config *tls.Config, host string) {
 
 // checkCertificates updates the problem with this node's certificates, and returns the time until the next check.
 func (in *Inspector) checkCertificates(config *tls.Config, host string) time.Duration {
-	ctx, cancel := context.WithTimeout(in.life.Context(), certificateCheckInterval)
-	defer cancel()
-	identity := loadTLSIdentity(ctx, config, host)
+	identity := in.loadTLSIdentityUnlessStopped(config, host)
 	now := run.Now()
 	if config.Time != nil {
 		now = config.Time()
@@ -62,6 +62,20 @@ func (in *Inspector) checkCertificates(config *tls.Config, host string) time.Dur
 		delay = min(delay, noticeBegins(c).Sub(now))
 	}
 	return max(delay, certificateRecheckInterval)
+}
+
+// loadTLSIdentityUnlessStopped returns an empty identity if the node stops while a callback hangs.
+func (in *Inspector) loadTLSIdentityUnlessStopped(config *tls.Config, host string) *tlsIdentity {
+	ctx, cancel := context.WithTimeout(in.life.Context(), certificateCheckInterval)
+	defer cancel()
+	loaded := make(chan *tlsIdentity, 1)
+	go func() { loaded <- loadTLSIdentity(ctx, config, host) }()
+	identity, err := run.Wait(in.life.Context(), run.Forever, loaded)
+	if err != nil {
+		_, _ = run.Wait(context.Background(), run.Now().Add(callbackStopTimeout), loaded)
+		return new(tlsIdentity)
+	}
+	return identity
 }
 
 // CertificateProblems returns the result of the last check of this node's certificates.

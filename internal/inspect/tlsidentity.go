@@ -16,6 +16,9 @@ type tlsIdentity struct {
 	roots                  *x509.CertPool
 }
 
+// nodeProtocol is the ALPN name that nodes offer. A callback that also serves other ports may choose by it.
+const nodeProtocol = "kvstore"
+
 // loadTLSIdentity asks config and its callbacks for the current certificates. It ignores a callback's error, which the
 // transport reports when a connection fails.
 func loadTLSIdentity(ctx context.Context, config *tls.Config, host string) *tlsIdentity {
@@ -26,21 +29,25 @@ func loadTLSIdentity(ctx context.Context, config *tls.Config, host string) *tlsI
 	}
 	server := &tls.Config{ClientAuth: tls.RequestClientCert}
 	server.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		id.loadForServing(config, hello)
+		ignorePanic(func() { id.loadForServing(config, hello) })
 		id.forDialing = id.forServing
 		if config.GetClientCertificate == nil {
 			return nil, net.ErrClosed // The rest of the handshake is not needed.
 		}
 		server.Certificates = id.forServing
+		server.ClientCAs = id.roots
 		return nil, nil
 	}
 	// The client stays within this process and sends no data, so it has nobody to verify.
-	client := &tls.Config{ServerName: cmp.Or(config.ServerName, host), InsecureSkipVerify: true, CurvePreferences: []tls.CurveID{tls.CurveP256}}
+	client := &tls.Config{ServerName: cmp.Or(config.ServerName, host), InsecureSkipVerify: true,
+		NextProtos: []string{nodeProtocol}, MinVersion: tls.VersionTLS13, CurvePreferences: []tls.CurveID{tls.CurveP256}}
 	var dialing *tls.Certificate
 	client.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		if c, err := config.GetClientCertificate(request); err == nil {
-			dialing = c
-		}
+		ignorePanic(func() {
+			if c, err := config.GetClientCertificate(request); err == nil {
+				dialing = c
+			}
+		})
 		return nil, net.ErrClosed
 	}
 	handshakeInMemory(ctx, client, server)
@@ -48,6 +55,12 @@ func loadTLSIdentity(ctx context.Context, config *tls.Config, host string) *tlsI
 		id.forDialing = []tls.Certificate{*dialing}
 	}
 	return id
+}
+
+// ignorePanic keeps the check from ending a process whose callbacks work only with real connections.
+func ignorePanic(useCallbacks func()) {
+	defer func() { _ = recover() }()
+	useCallbacks()
 }
 
 func (id *tlsIdentity) loadForServing(config *tls.Config, hello *tls.ClientHelloInfo) {

@@ -9,6 +9,8 @@ import (
 	"crypto/x509/pkix"
 	"log/slog"
 	"math/big"
+	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -107,6 +109,33 @@ func TestSimCertificatesInUse(t *testing.T) {
 				return &c, hello.Context().Err()
 			}}
 		}, `"CN=node" of this node expires`, slog.LevelWarn},
+		"chosen by protocol": {func() *tls.Config {
+			forNodes := staticCertificates(selfSigned(-year, day))
+			forBrowsers := staticCertificates(selfSigned(0, year))
+			return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+				if slices.Contains(hello.SupportedProtos, "kvstore") {
+					return forNodes, nil
+				}
+				return forBrowsers, nil
+			}}
+		}, `"CN=node" of this node expires`, slog.LevelWarn},
+		"chosen by CA": {func() *tls.Config {
+			config := staticCertificates(selfSigned(0, year))
+			config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+				if len(request.AcceptableCAs) == 0 {
+					return new(tls.Certificate), nil
+				}
+				return new(issue("dialer", nil, -year, day)), nil
+			}
+			return config
+		}, `"CN=dialer" of this node expires`, slog.LevelWarn},
+		"callback that needs a socket": {config: func() *tls.Config {
+			config := staticCertificates(selfSigned(0, year))
+			config.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+				return nil, hello.Conn.(*net.TCPConn).SetNoDelay(true)
+			}
+			return config
+		}},
 		"GetClientCertificate": {func() *tls.Config {
 			config := staticCertificates(selfSigned(0, year))
 			config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
@@ -150,5 +179,26 @@ func TestSimIdleNodeChecksItsCertificateOnceAMinute(t *testing.T) {
 			require.Empty(c.T, statusOf(c).Problems)
 		}
 		require.EqualValues(c.T, 10, calls.Load())
+	})
+}
+
+func TestSimHungCertificateCallbackDoesNotHoldUpClose(t *testing.T) {
+	var calls atomic.Int64
+	var renewed chan struct{}
+	sim.Run(t, 1, &kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) {
+		renewed = make(chan struct{})
+		o.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			calls.Add(1)
+			<-renewed
+			return nil, nil
+		}}
+	}}, func(c *kvtest.Cluster) {
+		defer close(renewed)
+		c.Ready()
+		time.Sleep(3 * time.Minute)
+		require.EqualValues(c.T, 1, calls.Load())
+		began := c.Now()
+		c.Stop(0)
+		require.Less(c.T, c.Now()-began, 3*time.Second)
 	})
 }
