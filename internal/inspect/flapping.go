@@ -16,6 +16,10 @@ const (
 	// a little less than an hour, so that something which kills a member every half hour stays below the limit.
 	minRecurrences = 3
 	flappingWindow = 55 * time.Minute
+	// A process that closes its node before it exits seems to stop on purpose, so such restarts have a higher limit, and
+	// must go on for minRestartSpan. A platform that backs off to one start in five minutes still reaches that limit.
+	minRestarts    = 10
+	minRestartSpan = 5 * time.Minute
 	// minFaultGap is how long a fault must have been absent for its return to count as a new occurrence.
 	minFaultGap = 10 * time.Second
 )
@@ -26,6 +30,7 @@ type fault uint8
 const (
 	noFault fault = iota
 	crashed
+	restarted
 	unreachable
 	isolated
 	refusedWrites
@@ -40,6 +45,8 @@ const (
 var faultTexts = [...]struct{ summary, advice string }{
 	crashed: {"keeps crashing", "%[1]s has restarted without a shutdown %[2]s, as seen by %[3]s; " +
 		"check its log and its system's log for a panic, a lack of memory or a failing liveness probe"},
+	restarted: {"keeps restarting", "%[1]s has stopped and started again %[2]s, as seen by %[3]s; " +
+		"unless that is intended, check why its process exits, and whether its liveness probe fails"},
 	unreachable: {"keeps becoming unreachable", "%[1]s was unreachable from %[3]s %[2]s; " +
 		"check the network between them, and whether either process is paused"},
 	isolated: {"keeps losing all its connections", "%[1]s has lost contact with all members %[2]s; " +
@@ -79,6 +86,13 @@ type faultRecord struct {
 	lastSeen time.Time
 }
 
+func (r *faultRecord) keepsReturning() bool {
+	if r.fault == restarted {
+		return len(r.onsets) >= minRestarts && r.lastSeen.Sub(r.onsets[0]) >= minRestartSpan
+	}
+	return len(r.onsets) >= minRecurrences
+}
+
 func (l *faultLog) record(f memberFault) *faultRecord {
 	if i := slices.IndexFunc(*l, func(r *faultRecord) bool { return r.memberFault == f }); i >= 0 {
 		return (*l)[i]
@@ -114,7 +128,7 @@ func (l *faultLog) addOnsets(now time.Time, present []memberFault) {
 // problems returns a warning for each fault that keeps returning.
 func (l faultLog) problems(now time.Time, observerID string) (all []condition.Condition) {
 	for _, r := range l {
-		if len(r.onsets) < minRecurrences {
+		if !r.keepsReturning() {
 			continue
 		}
 		text := faultTexts[r.fault]

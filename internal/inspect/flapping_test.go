@@ -22,14 +22,15 @@ func TestSightings(t *testing.T) {
 		"---1":   nil,
 		"1-1":    nil,
 		"1??1":   nil,
-		"1ss2":   nil,
-		"1s--2":  nil,
+		"1ss1":   nil,
+		"1ss2":   {restarted},
+		"1s--2":  {restarted},
 		"1--1":   {unreachable},
 		"1--?1":  {unreachable},
 		"1z1":    {unreachable},
 		"12":     {crashed},
 		"1---2":  {crashed},
-		"1s23":   {crashed},
+		"1s23":   {restarted, crashed},
 		"1--1-2": {unreachable, crashed},
 	} {
 		var m memberHistory
@@ -68,5 +69,28 @@ func TestMinutesOfFlapping(t *testing.T) {
 			}
 		}
 		require.Equal(t, test.want, listed, name)
+	}
+}
+
+func TestOrderlyRestartsAreListedOnlyIfTheyGoOn(t *testing.T) {
+	for _, test := range []struct {
+		restarts int
+		every    time.Duration
+		want     bool
+	}{
+		{9, time.Minute, false},
+		{10, time.Minute, true},
+		{20, 5 * time.Second, false},
+		{100, 5 * time.Minute, true},
+		{100, 10 * time.Minute, false},
+	} {
+		var log faultLog
+		now := time.Unix(0, 0)
+		for range test.restarts {
+			now = now.Add(test.every)
+			log.add(now, memberFault{"n1", restarted})
+			log.addOnsets(now, nil)
+		}
+		require.Equal(t, test.want, log.problems(now, "n0") != nil, "%+v", test)
 	}
 }

@@ -77,7 +77,10 @@ func (m *memberHistory) observe(now time.Time, s sighting) (ended fault) {
 	}
 	hasRestarted := s.boot != m.boot
 	switch {
-	case m.boot == 0, m.stopsAsPlanned:
+	case m.boot == 0:
+	case m.stopsAsPlanned && hasRestarted:
+		ended = restarted
+	case m.stopsAsPlanned:
 	case hasRestarted:
 		ended = crashed
 	case m.missedChecks >= minMissedChecks && m.isExcused:
@@ -176,7 +179,7 @@ func (h *history) observeMemberLocked(now time.Time, v *cluster.View, i int, sel
 	case ended == isolated && h.mu.isIsolated:
 		h.mu.isIsolated = false
 		h.mu.faults.add(now, memberFault{selfID, isolated})
-	case ended == crashed, ended == unreachable:
+	case ended == crashed, ended == restarted, ended == unreachable:
 		h.mu.faults.add(now, memberFault{n.ID, ended})
 	}
 	return m

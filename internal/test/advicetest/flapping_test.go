@@ -65,6 +65,24 @@ var flappingRows = []row{
 		},
 		awaitsEnd: true,
 	}.row(),
+	{
+		name: "a member keeps closing and exiting",
+		cause: func(w *world) {
+			w.form(0, 1)
+			w.pauseWriting()
+			for range 10 {
+				time.Sleep(35 * time.Second)
+				w.restart(1)
+			}
+		},
+		says: []string{"check why its process exits"},
+		remedy: func(w *world) {
+			w.Equal(1, w.culprit("%s has stopped and started again"))
+			w.idle(time.Minute)
+			w.listen()
+			w.Equal("10 times", recurrences.FindString(w.said("check why its process exits")))
+		},
+	},
 	recurringFault{
 		name: "a member keeps becoming unreachable", says: "and whether either process is paused", names: "%s was unreachable from n0",
 		prepare: func(w *world) { w.form(0, 1) },
