@@ -165,6 +165,8 @@ func send(ts *testscript.TestScript, _ bool, args []string) {
 func certificate(ts *testscript.TestScript, _ bool, args []string) {
 	public, private, _ := ed25519.GenerateKey(nil)
 	c := &x509.Certificate{NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{{127, 0, 0, 1}}}
+	// A short lifetime keeps the node from warning of the expiry, which the scripts that count warnings do not expect.
+	c.NotBefore = time.Now().Add(-2 * time.Hour)
 	c.Subject.CommonName = args[0]
 	if len(args) > 1 {
 		c.NotAfter = time.Now().Add(-time.Hour)
