@@ -122,7 +122,7 @@ var graph = map[string]edges{
 	"internal/strong":          {imports: []string{"internal/coord"}},
 	"internal/bridge":          {imports: part("internal/base/settings", "internal/base/access", "internal/base/socket", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
 	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology")},
-	"internal/inspect":         {imports: part("internal/coord/siblings", "lsm", "internal/cluster", "internal/repair/hints", "internal/repair", "internal/store"), tests: []string{"admin", "autoscale"}},
+	"internal/inspect":         {imports: part("internal/coord/siblings", "lsm", "internal/cluster", "internal/repair/hints", "internal/repair", "internal/store", "internal/base/diskhealth"), tests: []string{"admin", "autoscale", "topology"}},
 	"internal/inspect/limits":  {imports: part("internal/base/cgroup", "internal/base/pace", "lsm", "lsm/vfs")},
 	"internal/inspect/timing":  {imports: part("internal/bridge", "internal/coord", "internal/store")},
 	"internal/base/settings":   {imports: []string{"internal/base/filename", "lsm", "lsm/vfs"}},
