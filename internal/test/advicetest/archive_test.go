@@ -33,6 +33,15 @@ func (w *world) restoreFrom(r kvstore.RestoreFrom) {
 	w.setAll(func(o *kvstore.Options) { o.RestoreFrom = &r })
 }
 
+// asUTF16File returns ASCII text in UTF-16LE, with a byte order mark.
+func asUTF16File(text []byte) []byte {
+	file := []byte{0xff, 0xfe}
+	for _, c := range text {
+		file = append(file, c, 0)
+	}
+	return file
+}
+
 // formArchived forms a cluster whose first writes are in w.bucket.
 func (w *world) formArchived(nodes ...int) {
 	w.archiveTo(w.bucket)
@@ -400,8 +409,22 @@ var archiveRows = []row{
 			}
 			w.fails(w.check(renamed, keys))
 		},
-		says:   []string{"was sealed with another key", "is encrypted; give its key", "the archive is empty, or not there", "looks like part of one"},
+		says:   []string{"sealed with another key; give", "is encrypted; give its key", "the archive is empty, or not there", "looks like part of one"},
 		remedy: func(w *world) { w.NoError(w.check(w.bucket, keys)) },
+	},
+	{
+		name: "an archive was sealed with its key in UTF-16",
+		cause: func(w *world) {
+			w.settings[0].Archive = &kvstore.Archive{Bucket: w.bucket, Keys: [][]byte{asUTF16File(keys[0])}}
+			w.form(0)
+			w.awaitArchive()
+			w.fails(w.check(w.bucket, keys))
+		},
+		says: []string{"save the text as UTF-16LE", "and no line ending at its end"},
+		remedy: func(w *world) {
+			w.NoError(w.check(w.bucket, [][]byte{asUTF16File(keys[0])}))
+			w.moveArchive(0) // The node warns for as long as it uses such a key.
+		},
 	},
 	{
 		name: "an archive without encryption is read with a key",
