@@ -93,6 +93,7 @@ func (c *Cluster) stop() {
 		_ = cl.Close()
 	}
 	for _, n := range c.nodes {
+		c.FailDisk(n.Index, DiskHealthy)
 		if b := n.process.Swap(nil); b != nil {
 			_ = b.db.Close()
 			close(b.ended)
@@ -209,6 +210,8 @@ type Options struct {
 	MinSync, MaxSync time.Duration
 	// LoseDisks allows Storm to destroy disks.
 	LoseDisks bool
+	// FailDisks allows Storm to inject each DiskFault.
+	FailDisks bool
 	// Stall is how much real time may pass without an event before the process prints all stacks and exits. The
 	// default is 20 s, which is too short for a scenario with millions of keys.
 	Stall time.Duration

@@ -21,8 +21,12 @@ func (c *Cluster) SlowDisk(i int, extraSyncDelay time.Duration) {
 	c.nodes[i].extraSyncDelay.Store(int64(extraSyncDelay))
 }
 
-// simulateDiskOp traces and delays a disk operation. It fails the operation if the node has crashed.
+// simulateDiskOp traces and delays a disk operation. It fails the operation if the disk has a fault, or the node has
+// crashed.
 func (n *Node) simulateDiskOp(op vfs.Op, b *nodeProcess) error {
+	if err := n.applyDiskFault(op.Kind, b); err != nil {
+		return err
+	}
 	if op.Kind.Changes() {
 		b.advanceCrashCountdown()
 	}

@@ -32,7 +32,7 @@
 //
 // # Faults and checks
 //
-// Inject faults explicitly (Crash, Partition, Cut, Skew, SlowDisk, Freeze and others), or randomly with Storm.
+// Inject faults explicitly (Crash, Partition, Cut, Skew, SlowDisk, FailDisk and others), or randomly with Storm.
 // Calls through a Node, which is a kvstore.KV, or through a Client are recorded in a history, which Check verifies
 // at the end:
 //

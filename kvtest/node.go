@@ -40,6 +40,7 @@ type Node struct {
 	extraSyncDelay atomic.Int64 // in nanoseconds
 	frozenUntil    atomic.Int64 // virtual time in nanoseconds
 	cutFromClients atomic.Bool
+	diskFault      atomic.Pointer[activeDiskFault] // nil while the disk is healthy
 
 	// conflicts is the conflict resolver that the node was last started with.
 	conflicts atomic.Pointer[kvstore.Resolver]

@@ -20,6 +20,8 @@ type faultInjector struct {
 	// flapping is the node whose links repeatedly go down and up, and flapsLeft the number of transitions that
 	// remain.
 	flapping, flapsLeft int
+	// sick is the node whose disk has a DiskFault, or nil.
+	sick *Node
 }
 
 // Storm injects random faults for the given duration:
@@ -30,6 +32,7 @@ type faultInjector struct {
 //   - disks become slow
 //   - occasionally all nodes lose power at once
 //   - with Options.LoseDisks, a node loses its disk, but only while all nodes have all their data
+//   - with Options.FailDisks, one disk at a time has a DiskFault for a few seconds
 //
 // Most of the time, a majority of the nodes is unaffected. When Storm returns, all faults are healed and all nodes
 // are running, but the cluster may still need Settle.
@@ -52,6 +55,7 @@ func (c *Cluster) Storm(injectFaultsFor time.Duration) {
 		}
 	}
 	c.Heal()
+	s.endDiskFault()
 	for i := range c.nodes {
 		c.Skew(i, 0)
 		c.SlowDisk(i, 0)
@@ -69,10 +73,13 @@ func (c *Cluster) Faults() (countByKind map[string]uint64) { return maps.Clone(c
 func (s *faultInjector) injectRandomFault() (fault string) {
 	c := s.c
 	i := s.IntN(len(s.c.nodes))
-	if c.o.LoseDisks && s.IntN(20) == 0 && c.nodes[i].Runs() && s.allNodesUpWithFullData() {
+	if c.o.LoseDisks && s.IntN(20) == 0 && c.nodes[i].Runs() && s.sick == nil && s.allNodesUpWithFullData() {
 		c.Crash(i)
 		c.LoseDisk(i)
 		return "lost disk"
+	}
+	if c.o.FailDisks && s.IntN(8) == 0 {
+		return s.toggleDiskFault(c.nodes[i])
 	}
 	switch p := s.IntN(100); {
 	case p < 15:
@@ -91,7 +98,7 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 			return "flapping"
 		}
 	case p < 22:
-		if c.nodes[i].Runs() && s.mayDisruptNode(i) {
+		if c.nodes[i].Runs() && c.nodes[i] != s.sick && s.mayDisruptNode(i) {
 			c.Stop(i)
 			return "stop"
 		}
@@ -141,8 +148,39 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 
 // restart starts node i, and makes its name lead to it again.
 func (s *faultInjector) restart(i int) {
+	if s.c.nodes[i] == s.sick {
+		s.endDiskFault()
+	}
 	s.c.Redirect(i, i)
 	s.c.Restart(i)
+}
+
+// toggleDiskFault ends the current disk fault. If there is none, it may give n a random one, whose name it returns.
+func (s *faultInjector) toggleDiskFault(n *Node) (fault string) {
+	if s.sick != nil {
+		s.endDiskFault()
+		return ""
+	}
+	if !n.Runs() || !s.mayDisruptNode(n.Index) {
+		return ""
+	}
+	chosen := DiskFault(1 + s.IntN(len(diskFaultNames)-1))
+	s.sick = n
+	s.c.FailDisk(n.Index, chosen)
+	return chosen.String()
+}
+
+// endDiskFault makes the sick node's disk healthy. If the fault needs a restart, it also crashes the node.
+func (s *faultInjector) endDiskFault() {
+	n := s.sick
+	if n == nil {
+		return
+	}
+	s.sick = nil
+	if active := n.diskFault.Load(); active != nil && active.fault.NeedsRestart() && n.Runs() {
+		s.c.Crash(n.Index)
+	}
+	s.c.FailDisk(n.Index, DiskHealthy)
 }
 
 // toggleFlappingNode disconnects or reconnects the flapping node, if there is one.
@@ -222,7 +260,7 @@ func (s *faultInjector) mayDisruptNode(i int) bool {
 			continue
 		}
 		all++
-		if j != i && (!n.Runs() || s.isolated[j]) {
+		if j != i && (!n.Runs() || s.isolated[j] || n == s.sick) {
 			harmed++
 		}
 	}
