@@ -167,6 +167,7 @@ var graph = map[string]edges{
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/bridge", "internal/check", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/everyday":       {tests: []string{".", "client", "crdt", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock", "lsm/vfs", "typed"}},
+	"internal/test/liveness":       {imports: []string{".", "client", "internal/test/sim", "kvtest", "lock", "lsm/vfs"}, modules: []string{testify}, tests: []string{"gateway"}},
 	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
 	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
@@ -186,7 +187,7 @@ func part(imports ...string) []string {
 var wholeNodes = part(".", "internal/bridge", "backup", "client", "crdt", "internal/check", "internal/base/older", "internal/test/launch", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lsm/vfs", "topology", "transport")
 
 // aboveRoot are the only packages that may import the root package.
-var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "backup", "kvtest", "lock", "typed", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/web/itemjson", "internal/web/metrics", "internal/test/launch", "internal/test/sim", "internal/test/nodetest", "internal/test/nodetest/probe", "internal/test/advicetest", "internal/test/power", "internal/test/simulation", "internal/test/soak", "internal/test/upgrade"}
+var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "backup", "kvtest", "lock", "typed", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/web/itemjson", "internal/web/metrics", "internal/test/launch", "internal/test/sim", "internal/test/nodetest", "internal/test/nodetest/probe", "internal/test/advicetest", "internal/test/liveness", "internal/test/power", "internal/test/simulation", "internal/test/soak", "internal/test/upgrade"}
 
 // withoutIO are state machines and pure values: what they know of the world is
 // handed to them, so they have no use for these.

@@ -1,0 +1,42 @@
+//go:build system || invariants
+
+package liveness
+
+import (
+	"flag"
+	"slices"
+	"strings"
+	"testing"
+
+	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/test/sim"
+)
+
+func TestMain(m *testing.M) { sim.Main(m) }
+
+// sample lists the cells that run below the highest level of effort.
+var sample = []string{
+	"read-only_disk/one/30s",
+	"disk_over_quota/all/30s",
+	"hung_disk/one/30s",
+	"full_disk/one/30s",
+	"unreadable_disk/all/30s",
+	"no_new_files/single/30s",
+	"cold_volume_away/all/30s",
+	"deleted_logs/single/30s",
+	"cut_off_from_members/one/30s",
+	"clock_ahead/one/30s",
+}
+
+// TestSimLiveness runs the whole table with KVSTORE_TORTURE=1, or if -run selects subtests. Otherwise it runs a sample.
+//
+//	go test -tags=system ./internal/test/liveness -run TestSimLiveness/
+//	go test -tags=system ./internal/test/liveness -run TestSimLiveness/hung_disk/one -seeds 20
+func TestSimLiveness(t *testing.T) {
+	runsAll := effort.IsTortureRun() || strings.Contains(flag.Lookup("test.run").Value.String(), "/")
+	for _, cell := range AllCells() {
+		if runsAll || slices.Contains(sample, cell.String()) {
+			cell.Run(t)
+		}
+	}
+}
