@@ -68,6 +68,8 @@ type Coordinator struct {
 	// forwarded is the worker pool for calls that other nodes have forwarded. These calls wait for the network, so
 	// they must not occupy the workers that serve reads.
 	forwarded *run.Workers
+	// forwarding limits the writes that this node has forwarded because of its disk, so that no member refuses them.
+	forwarding run.Semaphore
 	// These are per-key locks for causal writes, in the order in which they are acquired:
 	//   - updating is held by an Update from its read until its write.
 	//   - applying is held by an owner from reading its copy until the new record is synced.
@@ -80,6 +82,7 @@ type Coordinator struct {
 // New returns a Coordinator and registers its handler for forwarded calls.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
 	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
+	c.forwarding = run.NewSemaphore(MaxForwarded)
 	for i := range c.queues {
 		c.queues[i].byKey = map[string]*strongCallQueue{}
 	}

@@ -22,6 +22,7 @@
 //	many keys       getmany.go, putmany.go, ownerbatch.go, scan.go, scan_pages.go, scan_merge.go
 //	clock steps     clockstep.go holds up the calls whose result depends on an unconfirmed step
 //	forwarding      forward.go asks another node to coordinate a call
+//	                unwritable.go forwards the writes of a node whose disk has failed, is full or hangs
 //	quorums         level.go defines the consistency levels, and targets.go picks the owners to ask
 //	errors          failure.go
 //	slow calls      waits.go records which owners were late

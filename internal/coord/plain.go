@@ -269,7 +269,7 @@ func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class p
 	if w.sent.Found() {
 		return nil
 	}
-	stamp, err := c.newTimestamp(ctx, w.above.Stamp, deadline)
+	stamp, err := c.newPlainTimestamp(ctx, w, deadline)
 	if err == nil {
 		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.LastWriterWinsActor(class)}
 		w.sent = replica.Record{Dot: dot, Tombstone: w.Op == OpDelete, Deadline: c.expiryUnixMillis(&w.Options), Value: w.Value}

@@ -145,7 +145,12 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 			continue
 		}
 		atMajority := isMajorityWrite(&k.failure, k.targets)
-		if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(atMajority, false), deadline); err != nil {
+		err = c.assignTimestampOnce(ctx, w, chooseRetryClass(atMajority, false), deadline)
+		if _, mustForward := err.(*ownDiskError); mustForward {
+			retryIndividually = append(retryIndividually, i)
+			continue
+		}
+		if err != nil {
 			fail(i, k.failure.ErrorWithCause(err))
 			continue
 		}

@@ -283,6 +283,17 @@ func (c *Clock) ObserveRecord(r *replica.Record) error {
 // IssueTimestamp issues a timestamp higher than lowerBound and than all timestamps issued or observed so far. If the
 // timestamp would exceed the clock's saved upper bound, IssueTimestamp waits until a higher bound is on disk.
 func (c *Clock) IssueTimestamp(ctx context.Context, lowerBound uint64, deadline time.Time) (uint64, error) {
+	return c.IssueTimestampUnlessStalled(ctx, lowerBound, deadline, 0)
+}
+
+// ErrStalled means that the clock's upper bound takes too long to reach the disk.
+var ErrStalled = errors.New("the disk has stalled")
+
+// IssueTimestampUnlessStalled is like IssueTimestamp. If stallsAfter is positive, it returns ErrStalled once the disk
+// write that it waits for has been running that long, whoever started it.
+func (c *Clock) IssueTimestampUnlessStalled(
+	ctx context.Context, lowerBound uint64, deadline time.Time, stallsAfter time.Duration,
+) (uint64, error) {
 	for {
 		_ = c.Observe(lowerBound)
 		switch stamp, err := c.stamps.Next(lowerBound); {
@@ -298,8 +309,15 @@ func (c *Clock) IssueTimestamp(ctx context.Context, lowerBound uint64, deadline 
 		if r == nil {
 			return 0, fmt.Errorf("%w: %d requests wait for the disk", errs.Overloaded, run.MaxWorkers)
 		}
-		_, err := run.Wait(ctx, deadline, r.done)
+		until := deadline
+		if stallsAfter > 0 {
+			until = run.Earlier(deadline, r.began.Add(stallsAfter))
+		}
+		_, err := run.Wait(ctx, until, r.done)
 		c.lastDiskWait.Store(&diskStallInterval{r.began, run.Now()})
+		if err != nil && ctx.Err() == nil && until.Before(deadline) {
+			return 0, ErrStalled
+		}
 		if err != nil {
 			return 0, err
 		}
