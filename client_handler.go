@@ -327,7 +327,8 @@ func (s clientHandler) Layout(v *cluster.View) wire.ClusterLayout {
 		l.ClusterID = hex.EncodeToString(v.Cluster[:])
 		l.Epoch = v.Number
 		l.Ready = db.cluster.Ready()
-		l.Degraded = v.Self >= 0 && v.Nodes[v.Self].Degraded
+		// Clients avoid a degraded node. One that cannot write would only forward their writes, and has stale data.
+		l.Degraded = v.Self >= 0 && (v.Nodes[v.Self].Degraded || v.Nodes[v.Self].Unwritable)
 		for i := range v.Nodes {
 			l.Addrs = append(l.Addrs, v.Nodes[i].Addr)
 		}

@@ -78,8 +78,8 @@ func (h *nodeHealth) recordReply(now monotonicTime) {
 }
 
 // updateCircuitBreaker updates the circuit breaker with the result of a call.
-func (h *nodeHealth) updateCircuitBreaker(err error) {
-	if isTransient(err) {
+func (h *nodeHealth) updateCircuitBreaker(hasFailed bool) {
+	if hasFailed {
 		h.failures.Store(min(h.failures.Load()+1, maxFailures))
 	} else if h.failures.Load() != 0 {
 		h.failures.Store(0)

@@ -214,7 +214,7 @@ func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, er
 	// Retry a write only if all later writes to its key are retried too. Otherwise it could overwrite them.
 	settled := map[string]bool{}
 	for _, i := range slices.Backward(subBatch) {
-		mayRetry := isSafeToRetry(b.failed[i]) || isTimeoutWithoutQuorum(b.failed[i])
+		mayRetry := isSafeToRetry(b.failed[i]) || isTimeoutWithoutQuorum(b.failed[i]) || t.isRefusedByNodesDisk(b.failed[i])
 		if key := b.entries[i].Key; mayRetry && !settled[key] {
 			retry = append(retry, i)
 			err = b.failed[i]

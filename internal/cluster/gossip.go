@@ -49,6 +49,12 @@ const (
 // TTLs have expired, and it can delete sets and maps that have become empty.
 const flagExpiryWatermarks = 1
 
+// flagUnwritable, in the second flag byte, means that the node's WAL accepts no writes at all, not even deletes.
+// Versions up to 0.8.0 ignore it.
+const flagUnwritable = 2
+
+func (b gossipMeta) isUnwritable() bool { return len(b) > metaLen && b[metaLen]&flagUnwritable != 0 }
+
 // lacksExpiryWatermarkSupport reports whether b comes from an older release that does not exchange expiry watermarks. A
 // watermark tells peers up to what time TTLs have expired.
 func (b gossipMeta) lacksExpiryWatermarkSupport() bool {
@@ -83,6 +89,9 @@ func (m *membership) localGossipMeta() gossipMeta {
 	if m.slowWAL.degraded {
 		flags |= flagDegraded
 	}
+	if m.isUnwritable {
+		moreFlags |= flagUnwritable
+	}
 	flags |= m.diskFlags
 	return append(encodeUint64s(epoch, m.cluster.store.Self.UID), flags, moreFlags)
 }
@@ -115,6 +124,15 @@ func (m *membership) tickGossip(now time.Time) {
 	}
 	m.sendGossip(m.gossip.Tick(now))
 	m.snapshotGossip()
+}
+
+// setUnwritable records whether this node's WAL refuses all writes, and publishes a change.
+func (m *membership) setUnwritable(isUnwritable bool) {
+	if m.isUnwritable == isUnwritable || !m.isGossiping() {
+		return
+	}
+	m.isUnwritable = isUnwritable
+	m.publishView()
 }
 
 // currentDiskFlags returns the gossip flags that say whether this node's disk is full or slow to sync.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
@@ -84,6 +85,7 @@ type membership struct {
 	sentMeta           gossipMeta
 	slowWAL            slowWALDetector
 	diskFlags          byte
+	isUnwritable       bool
 	reported           detectedSetupProblems
 	elapsed            conservativeWallClock
 
@@ -296,7 +298,10 @@ func (m *membership) tick() error {
 	}
 	// Save a new upper bound on timestamps. If the disk hangs, this blocks the loop and stops gossip. That is
 	// intended: the other members then declare this node dead.
-	if err := m.cluster.store.Clock.RefreshTimestampCeiling(); !isDiskUnwritable(err) {
+	err := m.cluster.store.Clock.RefreshTimestampCeiling()
+	// After a failure the clock tries again at each tick, so its result follows the state of the disk.
+	m.setUnwritable(errs.IsAny(err, errs.NoSpace, errs.ReadOnly))
+	if !isDiskUnwritable(err) {
 		return err
 	}
 	return nil

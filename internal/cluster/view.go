@@ -55,6 +55,8 @@ type Node struct {
 	Full      bool            // the member reports that it lacks the disk space to accept new values
 	SlowSyncs bool            // the member reports slow disk syncs, which it can detect even when idle
 	Health    *Health         // shared by all views
+	// Unwritable is set if the member reports that its WAL accepts no writes at all. Older versions never report it.
+	Unwritable bool
 
 	// trafficOffset is added to Peer's byte counters, so that the member's totals carry over when Peer is replaced.
 	trafficOffset Traffic
@@ -248,6 +250,7 @@ func (m *membership) publishView() {
 			n.Dead = g.State == gossip.Dead
 			n.Degraded = gossipMeta(g.Meta).hasFlag(flagDegraded)
 			n.Full = gossipMeta(g.Meta).hasFlag(flagFull)
+			n.Unwritable = gossipMeta(g.Meta).isUnwritable()
 			n.SlowSyncs = gossipMeta(g.Meta).hasFlag(flagSlowSyncs)
 			v.AnyBeforeWatermarks = v.AnyBeforeWatermarks || gossipMeta(g.Meta).lacksExpiryWatermarkSupport()
 		}

@@ -20,10 +20,11 @@ import (
 )
 
 // A call is forwarded at most once. Causal writes are forwarded to an owner. While this node's clock is wrong,
-// reads and last-writer-wins writes are forwarded to a member with a good clock (rule: handed-over).
+// reads and last-writer-wins writes are forwarded to a member with a good clock (rule: handed-over). Such writes
+// are also forwarded while its disk accepts no writes; see unwritable.go.
 
-// maxSkewForwardTargets limits how many members a node with a wrong clock asks to coordinate a call.
-const maxSkewForwardTargets = 16
+// maxForwardTargets limits how many members a node with a wrong clock or a failed disk asks to coordinate a call.
+const maxForwardTargets = 16
 
 var errAllRefused = errors.New("no member coordinates the call")
 
@@ -35,15 +36,23 @@ func (c *Coordinator) mustForwardWrites() bool {
 	return c.cluster.CheckCanIssueTimestamps() != nil && defences.HandOver
 }
 
-// forwardOnClockSkew asks another member to coordinate a last-writer-wins write or, with OpGet, a read. It prefers
-// members in this data centre, and among them the key's owners. At the consistency levels LocalOne and LocalQuorum,
-// it never asks another data centre.
+// forwardOnClockSkew asks another member to coordinate a last-writer-wins write or, with OpGet, a read.
 func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (recordAndVersion, error) {
 	f := w.newQuorumFailure()
 	v, deadline, err := c.beginCall(ctx)
 	if err != nil {
 		return recordAndVersion{}, f.ErrorWithCause(err)
 	}
+	out, _, err := c.tryCoordinatorsInTurn(ctx, v, forwardTargets(v, &w), &w, &f, deadline)
+	if err == errAllRefused {
+		err = f.ErrorWithCause(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.ClockSkew))
+	}
+	return out, err
+}
+
+// forwardTargets returns the members to ask to coordinate w, in order. It prefers members in this data centre, and
+// among them the key's owners. At the consistency levels LocalOne and LocalQuorum, it omits other data centres.
+func forwardTargets(v *cluster.View, w *Write) []cluster.Target {
 	order := slices.Clone(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key))))
 	for i := range int32(len(v.Nodes)) {
 		if !slices.Contains(order, i) {
@@ -58,11 +67,7 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (recordAn
 	}
 	slices.SortStableFunc(up, func(a, b cluster.Target) int { return cmp.Compare(a.Rank(), b.Rank()) })
 	sortHealthyFirst(up)
-	out, _, err := c.tryCoordinatorsInTurn(ctx, v, up[:min(len(up), maxSkewForwardTargets)], &w, &f, deadline)
-	if err == errAllRefused {
-		err = f.ErrorWithCause(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.ClockSkew))
-	}
-	return out, err
+	return up[:min(len(up), maxForwardTargets)]
 }
 
 // tryCoordinatorsInTurn asks one candidate after another to coordinate the call, until one accepts. If all refuse,
@@ -85,7 +90,7 @@ func (c *Coordinator) tryCoordinatorsInTurn(
 		}
 		began := run.Now()
 		// The candidates that seemed to hang were appended after the original n. Skip those that still hang, unless
-		// the call is a causal write. Other calls are forwarded only because this node's clock is wrong, so they
+		// the call is a causal write. Other calls are forwarded only because of this node's clock or disk, so they
 		// can fail fast and let the client try another node.
 		skip := i >= n && !w.Causal && c.cluster.ProbeTimesOut(ctx, t.Node)
 		switch {

@@ -40,6 +40,8 @@ type Write struct {
 	Step *Step
 
 	above vclock.Dot // the write's timestamp must exceed this dot
+	// mustStay is set once a last-writer-wins write may no longer be forwarded because of this node's disk.
+	mustStay bool
 
 	plainWrite
 
@@ -91,6 +93,9 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 		version = out.version
 	default:
 		version, err = c.putPlain(ctx, w)
+		if own, ok := err.(*ownDiskError); ok {
+			version, err = c.forwardOnDiskError(ctx, w, own)
+		}
 	}
 	if err != nil {
 		if !isConditionFailure(err) {
@@ -115,10 +120,18 @@ func isConditionFailure(err error) bool {
 // the deadline has passed. The deadline is checked after the clock is read. Otherwise a process pause in between
 // could give a timed-out write a fresh timestamp (rule: not-late).
 func (c *Coordinator) newTimestamp(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
+	return c.newTimestampUnlessStalled(ctx, above, deadline, 0)
+}
+
+// newTimestampUnlessStalled is like newTimestamp, but returns clock.ErrStalled if stallsAfter is positive and the
+// clock has waited that long for the disk.
+func (c *Coordinator) newTimestampUnlessStalled(
+	ctx context.Context, above uint64, deadline time.Time, stallsAfter time.Duration,
+) (uint64, error) {
 	if err := c.cluster.CheckCanIssueTimestamps(); err != nil {
 		return 0, err
 	}
-	stamp, err := c.store.Clock.IssueTimestamp(ctx, above, deadline)
+	stamp, err := c.store.Clock.IssueTimestampUnlessStalled(ctx, above, deadline, stallsAfter)
 	if err == nil && run.Since(deadline) > 0 && defences.Expiry {
 		return 0, errs.Timeout
 	}

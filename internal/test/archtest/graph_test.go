@@ -111,7 +111,7 @@ var graph = map[string]edges{
 	"internal/store/sums":      {imports: []string{"internal/base/prefetch", "replica", "vclock"}},
 	"internal/repair/hints":    {imports: part("internal/base/pace", "internal/cluster", "internal/store", "lsm"), tests: wholeNodes},
 	"internal/repair":          {imports: part("internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/repair/move", "internal/store", "internal/store/sums", "lsm", "merkle")},
-	"internal/coord":           {imports: part("internal/base/buffers", "internal/base/pace", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/cluster", "internal/repair/hints", "internal/coord/keylock", "internal/coord/owner", "internal/store", "lsm")},
+	"internal/coord":           {imports: part("internal/base/buffers", "internal/base/pace", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/cluster", "internal/repair/hints", "internal/coord/keylock", "internal/coord/owner", "internal/store", "internal/store/clock", "lsm")},
 	"internal/store/clock":     {imports: part("internal/base/pace")},
 	"internal/store/throttle":  {imports: part("internal/base/pace", "lsm")},
 	"internal/coord/session":   {imports: part()},
