@@ -101,6 +101,7 @@ func (c *Coordinator) runWatchdog() (callsRemain bool) {
 		}
 		w.mu.Unlock()
 	}
+	c.noteWhetherDiskHoldsUpCalls(len(s.writes))
 	s.reads = c.reads.AppendInUse(s.reads[:0])
 	for _, r := range s.reads {
 		r.timeOutOrHedgeIfDue(now)

@@ -70,6 +70,8 @@ type Coordinator struct {
 	forwarded *run.Workers
 	// forwarding limits the writes that this node has forwarded because of its disk, so that no member refuses them.
 	forwarding run.Semaphore
+	// diskHoldsUpCalls is set while a stalled disk keeps so many writeCalls from their pool that it may run out.
+	diskHoldsUpCalls atomic.Bool
 	// These are per-key locks for causal writes, in the order in which they are acquired:
 	//   - updating is held by an Update from its read until its write.
 	//   - applying is held by an owner from reading its copy until the new record is synced.

@@ -55,7 +55,7 @@ type fullDiskSkipState struct {
 // trySkipOwnersWithFullDisks makes the read's next attempt skip the owners with full disks, and reports whether it did.
 // It does so only if a full owner is stale and the remaining owners can form a quorum.
 func (d *fullDiskSkipState) trySkipOwnersWithFullDisks(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
-	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
+	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full || t.Unwritable })
 	if d.taken || full&^holderMask == 0 || !need.Possible(full|unresponsiveTargetMask(targets, need), len(targets)) {
 		return false
 	}

@@ -208,6 +208,8 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 		// The write was sent to too few owners to succeed. Do not store it locally, which could turn a definite
 		// failure into a write that may still take effect.
 		c.recordAnswer(c.self, writeReply{err: refusal})
+	case c.coord.diskHoldsUpCalls.Load() && need.Possible(unsent|1<<c.self, len(c.targets)):
+		c.recordAnswer(c.self, writeReply{err: errDiskHoldsUpCalls})
 	default:
 		c.local.Records[0] = replica.KeyRecord{Key: q.Key, Record: q.Record}
 		c.local.Epoch = v.Number
