@@ -31,8 +31,8 @@ type Metrics struct {
 	// Outbid counts the rounds that were preempted by another call and retried. Seals counts the no-op rounds,
 	// which propose a key's current value again to confirm it.
 	Ballots, Outbid, Seals uint64
-	// Forwards counts calls passed to another node: causal writes sent to an owner of their key, and all calls
-	// while this node's clock is wrong.
+	// Forwards counts calls passed to another node: causal writes sent to an owner of their key, all calls while
+	// this node's clock is wrong, and puts and deletes while its disk accepts no writes.
 	Forwards uint64
 	// ServedReads, ServedWrites and ServedForwards count the requests served for other nodes.
 	ServedReads, ServedWrites, ServedForwards uint64

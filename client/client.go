@@ -186,7 +186,7 @@ type Metrics struct {
 	// Indirect counts requests sent to a node that does not own the key, which adds a network hop.
 	Indirect uint64
 	// Retries counts requests resent after a failure. Redirects counts requests resent because a node was closing,
-	// unreachable or not ready. Hedges counts slow reads that were also sent to a second node.
+	// unreachable, not ready or unable to write. Hedges counts slow reads that were also sent to a second node.
 	Retries, Redirects, Hedges uint64
 	// Epoch is the newest version of the membership that the client knows.
 	Epoch uint64

@@ -25,7 +25,10 @@ import (
 // occasional slow sync of a healthy disk.
 const diskStallsAfter = 500 * time.Millisecond
 
-var errUnwritable = errors.New("its disk accepts no writes")
+var (
+	errUnwritable       = errors.New("its disk accepts no writes")
+	errDiskHoldsUpCalls = fmt.Errorf("%w: too many writes wait for its disk", errs.Overloaded)
+)
 
 // An ownDiskError means that this node's disk has prevented a write's first timestamp.
 type ownDiskError struct {
@@ -127,4 +130,10 @@ func mayReachLevelWithoutThisNode(owners []cluster.Target, need replica.Need, f 
 		}
 	}
 	return need.Possible(unable, len(owners))
+}
+
+// noteWhetherDiskHoldsUpCalls decides whether new writes skip this node's own copy. A writeCall returns to its pool
+// only when the local disk has answered, so a hung disk would use up the pool, and all further writes would fail.
+func (c *Coordinator) noteWhetherDiskHoldsUpCalls(writesInUse int) {
+	c.diskHoldsUpCalls.Store(writesInUse > MaxInFlight/2 && c.store.Throttle.RecentWALLatency() > diskStallsAfter)
 }

@@ -4,6 +4,7 @@ package liveness
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
@@ -13,6 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -32,6 +35,25 @@ func failDisks(c *kvtest.Cluster, fault kvtest.DiskFault, nodes ...int) {
 	}
 }
 
+// fillDisks leaves the nodes' volumes with only the space that is reserved for deletes.
+func fillDisks(c *kvtest.Cluster, nodes ...int) {
+	for _, i := range nodes {
+		disk := c.Node(i).Disk()
+		disk.SetCapacity(disk.Used() + 1<<20)
+	}
+	l := newLedger(c.Seed)
+	sim.WaitUntil(c, 5*time.Minute, "the volumes to fill", func() bool {
+		var b kvstore.Batch
+		for range 20 {
+			b.Put(l.NewKey(), []byte(l.newValue()))
+		}
+		_ = c.Node(0).DB().Apply(c.T.Context(), &b, kvstore.One) // It fails once all volumes are full.
+		hasSpace := func(i int) bool { return probe.Store(c.Node(i).DB()).Engine().Full() == nil }
+		return !slices.ContainsFunc(nodes, hasSpace)
+	})
+	time.Sleep(5 * time.Second)
+}
+
 func forwardedCalls(c *kvtest.Cluster) (total uint64) {
 	for _, n := range c.Running() {
 		total += n.DB().Metrics().Forwards
@@ -42,12 +64,7 @@ func forwardedCalls(c *kvtest.Cluster) (total uint64) {
 func TestSimAllDisksFullFailAtOnce(t *testing.T) {
 	for name, fill := range map[string]func(c *kvtest.Cluster){
 		"over quota": func(c *kvtest.Cluster) { failDisks(c, kvtest.DiskOverQuota, 0, 1, 2) },
-		"full": func(c *kvtest.Cluster) {
-			for _, n := range c.Nodes() {
-				n.Disk().SetCapacity(0)
-			}
-			failDisks(c, kvtest.DiskHealthy, 0, 1, 2)
-		},
+		"full":       func(c *kvtest.Cluster) { fillDisks(c, 0, 1, 2) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
@@ -179,4 +196,49 @@ func TestSimWritesStayUnlessAnotherDiskIsBetter(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A ballot would preempt concurrent writes of the key. With slow syncs, that made them fail at every attempt.
+func TestSimReadBesideStaleOwnerRunsNoBallot(t *testing.T) {
+	for name, sicken := range map[string]func(c *kvtest.Cluster){
+		"full":      func(c *kvtest.Cluster) { fillDisks(c, 0) },
+		"read-only": func(c *kvtest.Cluster) { failDisks(c, kvtest.DiskReadOnly, 0) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+				sicken(c)
+				for _, n := range c.Nodes() {
+					_, err := c.Node(1).DB().Put(t.Context(), n.ID(), value, kvstore.IfAbsent)
+					require.NoError(t, err)
+					ballots := n.DB().Metrics().Ballots
+					_, err = n.DB().Get(t.Context(), n.ID())
+					require.NoError(t, err)
+					require.Equal(t, ballots, n.DB().Metrics().Ballots, "at %s", n.ID())
+				}
+			})
+		})
+	}
+}
+
+// The node makes more writes than it can have in flight, and none of them reaches its own disk.
+func TestSimHungDiskDoesNotUseUpCalls(t *testing.T) {
+	if !effort.IsTortureRun() {
+		t.Skip("a long test; runs with KVSTORE_TORTURE=1")
+	}
+	const callers, callsEach = 100, 180
+	o := &kvtest.Options{Stall: 2 * time.Minute, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 256 << 20 }}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		failDisks(c, kvtest.DiskHung, 0)
+		var running sync.WaitGroup
+		for i := range callers {
+			running.Go(func() {
+				var err error
+				for n := 0; n < callsEach && err == nil; n++ {
+					err = c.Node(0).DB().Counter(fmt.Sprint(i)).Add(t.Context(), 1)
+				}
+				assert.NoError(t, err)
+			})
+		}
+		running.Wait()
+	})
 }

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"example.com/kvstore/kvtest"
 )
 
 // wideFaults are the additional faults that widen may add to a world.
@@ -15,6 +17,7 @@ var wideFaults = []fault{
 	{flapping, 2, 6 * time.Second, redial, network, flap},
 	{"wrong clock at boot", 3, 20 * time.Second, redial, calendar, wrongClockAtBoot},
 	{"backups", 1, 2 * time.Second, 0, tables, backups},
+	{"sick disk", 1, 8 * time.Second, redial, process, sickDisk},
 }
 
 const flapping = "flapping node"
@@ -33,6 +36,26 @@ func longOutage(s *sim, h *harm) func() {
 	return func() {
 		time.Sleep(lasts)
 		end()
+	}
+}
+
+// sickDisk gives a running node's disk one of kvtest's faults. It leaves out a platform, which would stop the node
+// meanwhile, and an asynchronous sync policy, under which the fault would destroy acknowledged writes.
+func sickDisk(s *sim, h *harm) func() {
+	if s.platform != nil || s.lazy > 0 {
+		return nil
+	}
+	node := h.nodes[0]
+	fault := oneOf(s.dice, kvtest.DiskReadOnly, kvtest.DiskOverQuota, kvtest.DiskFailed, kvtest.DiskFailedSyncs,
+		kvtest.DiskUnreadable, kvtest.DiskNoNewFiles, kvtest.DiskNoDescriptors, kvtest.DiskHung)
+	h.note = fault.String()
+	s.FailDisk(node, fault)
+	return func() {
+		if fault.NeedsRestart() {
+			s.cutPower(node)
+			defer s.Restart(node)
+		}
+		s.FailDisk(node, kvtest.DiskHealthy)
 	}
 }
 
