@@ -34,6 +34,8 @@ const (
 	// flawlessFor is how long all calls must be served before a cluster counts as recovered. It includes every kind
 	// of call at every entrance.
 	flawlessFor = 3 * time.Second
+	// noticedWithin is how long an idle node may take to notice that its files are gone, and to save their data.
+	noticedWithin = 10 * time.Second
 )
 
 // A Scope says which nodes a fault strikes.
@@ -122,6 +124,9 @@ func (w *world) play() {
 	w.Settle()
 	w.storeInitialKeys()
 	w.serveThroughFault()
+	if w.Fault.recursWhenIdle {
+		w.injectFault(noticedWithin)
+	}
 	if !w.Fault.needsRestart || w.Scope == OneNode {
 		w.checkReadable("without a restart")
 	}
@@ -170,7 +175,7 @@ func (w *world) serveThroughFault() {
 
 	t.interval.Store(int64(max(w.Lasts/callsPerFault, minCallInterval)))
 	began := w.Now()
-	w.injectFault()
+	w.injectFault(w.Lasts)
 	ended := w.Now()
 	t.interval.Store(int64(minCallInterval))
 
@@ -207,12 +212,12 @@ func (w *world) openEntrances() (entrances []*entrance, stopServers func()) {
 }
 
 // injectFault returns when the fault has passed.
-func (w *world) injectFault() {
+func (w *world) injectFault(lasts time.Duration) {
 	for _, n := range w.sickNodes() {
 		end := w.Fault.begin(w, n.Index)
 		defer end()
 	}
-	time.Sleep(w.Lasts)
+	time.Sleep(lasts)
 }
 
 // checkService checks the calls that began at e in the given span, while one node was sick.
@@ -257,8 +262,6 @@ func (w *world) describeRecentFlaw(t *traffic) string {
 
 // restartAllNodes cuts the power of all nodes, so that only what their disks hold survives.
 func (w *world) restartAllNodes() {
-	// A node checks only every few seconds that its files still exist.
-	time.Sleep(10 * time.Second)
 	for i := range w.Nodes() {
 		w.Crash(i)
 	}

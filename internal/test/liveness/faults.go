@@ -26,6 +26,8 @@ type Fault struct {
 	blocksWrites bool
 	// needsRestart is set if the fault makes the write-ahead log fail.
 	needsRestart bool
+	// recursWhenIdle makes the fault strike again after the last call, since further writes would hide its damage.
+	recursWhenIdle bool
 	// configure, if not nil, changes each node's options.
 	configure func(w *world, node int, o *kvstore.Options)
 	// begin injects the fault into one node, and returns a function that ends it.
@@ -50,7 +52,7 @@ var faults = []Fault{
 	failingDisk(kvtest.DiskNoDescriptors),
 	{Name: "slow syncs", strikes: anywhere, begin: slowSyncs},
 	{Name: "cold volume away", strikes: anywhere, configure: useColdVolume, begin: detachColdVolume},
-	{Name: "deleted logs", strikes: anywhere, begin: deleteLogs},
+	{Name: "deleted logs", strikes: anywhere, recursWhenIdle: true, begin: deleteLogs},
 	{Name: "corrupt table", strikes: []Scope{OneNode}, begin: corruptTable},
 
 	{Name: "cut off", strikes: anywhere, begin: cutOff},
