@@ -3,6 +3,7 @@
 package liveness
 
 import (
+	"flag"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -84,16 +86,28 @@ type world struct {
 	links            [3]atomic.Pointer[kvtest.Link]
 }
 
-// Run runs the cell as a subtest. A failure prints the command that replays it.
+// Run runs the cell as a subtest. A failure prints the command that replays it. The flags -seed and -seeds apply only
+// if -run selects cells, because CI passes -seeds to every simulation.
 func (c Cell) Run(t *testing.T) {
 	t.Run(c.String(), func(t *testing.T) {
-		kvtest.Seeds(t, 1, func(t *testing.T, seed uint64) {
-			w := &world{Cell: c, ledger: newLedger(seed)}
-			sim.Run(t, seed, w.options(), func(cluster *kvtest.Cluster) {
-				w.Cluster = cluster
-				w.play()
-			})
-		})
+		if selectsCells() && effort.IsAnyFlagSet("seed", "seeds") {
+			kvtest.Seeds(t, 1, c.runSeed)
+			return
+		}
+		for i := range effort.ChooseByLevel[uint64](1, 1, 3) {
+			t.Run(fmt.Sprint("seed=", i+1), func(t *testing.T) { c.runSeed(t, i+1) })
+		}
+	})
+}
+
+// selectsCells reports whether the flag -run names subtests.
+func selectsCells() bool { return strings.Contains(flag.Lookup("test.run").Value.String(), "/") }
+
+func (c Cell) runSeed(t *testing.T, seed uint64) {
+	w := &world{Cell: c, ledger: newLedger(seed)}
+	sim.Run(t, seed, w.options(), func(cluster *kvtest.Cluster) {
+		w.Cluster = cluster
+		w.play()
 	})
 }
 

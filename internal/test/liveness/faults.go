@@ -207,8 +207,10 @@ func stepClock(by time.Duration) func(*world, int) func() {
 	}
 }
 
-// driftClock makes a clock run so fast that it exceeds MaxClockOffset after about 20 s, while calls are counted.
+// driftClock lets a fast clock pass MaxClockOffset gradually. It does so after 4 s, which leaves the node time to notice
+// before calls are counted.
 func driftClock(w *world, node int) func() {
+	w.Skew(node, 400*time.Millisecond)
 	w.Drift(node, 25_000)
 	return func() { w.Skew(node, 0) }
 }

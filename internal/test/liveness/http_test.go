@@ -16,7 +16,7 @@ import (
 )
 
 func TestSimLivenessOverHTTP(t *testing.T) {
-	for _, name := range []string{"read-only disk", "disk over quota", "hung disk"} {
+	for _, name := range []string{"disk over quota", "hung disk"} {
 		Cell{Fault: FaultNamed(name), Scope: OneNode, Lasts: 30 * time.Second, Serve: serveHTTP}.Run(t)
 	}
 }

@@ -3,9 +3,7 @@
 package liveness
 
 import (
-	"flag"
 	"slices"
-	"strings"
 	"testing"
 
 	"example.com/kvstore/internal/test/effort"
@@ -17,15 +15,12 @@ func TestMain(m *testing.M) { sim.Main(m) }
 // sample lists the cells that run below the highest level of effort.
 var sample = []string{
 	"read-only_disk/one/30s",
-	"disk_over_quota/all/30s",
 	"hung_disk/one/30s",
-	"full_disk/one/30s",
 	"unreadable_disk/all/30s",
 	"no_new_files/single/30s",
 	"cold_volume_away/all/30s",
 	"deleted_logs/single/30s",
 	"cut_off_from_members/one/30s",
-	"clock_ahead/one/30s",
 }
 
 // TestSimLiveness runs the whole table with KVSTORE_TORTURE=1, or if -run selects subtests. Otherwise it runs a sample.
@@ -33,7 +28,7 @@ var sample = []string{
 //	go test -tags=system -timeout 1h ./internal/test/liveness -run 'TestSimLiveness$/.'
 //	go test -tags=system ./internal/test/liveness -run 'TestSimLiveness$/hung_disk/one' -seeds 3
 func TestSimLiveness(t *testing.T) {
-	runsAll := effort.IsTortureRun() || strings.Contains(flag.Lookup("test.run").Value.String(), "/")
+	runsAll := effort.IsTortureRun() || selectsCells()
 	for _, cell := range AllCells() {
 		if runsAll || slices.Contains(sample, cell.String()) {
 			cell.Run(t)

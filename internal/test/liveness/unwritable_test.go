@@ -200,6 +200,7 @@ func TestSimWritesStayUnlessAnotherDiskIsBetter(t *testing.T) {
 
 // A ballot would preempt concurrent writes of the key. With slow syncs, that made them fail at every attempt.
 func TestSimReadBesideStaleOwnerRunsNoBallot(t *testing.T) {
+	large := make([]byte, 500_000) // A full owner may still accept a small value.
 	for name, sicken := range map[string]func(c *kvtest.Cluster){
 		"full":      func(c *kvtest.Cluster) { fillDisks(c, 0) },
 		"read-only": func(c *kvtest.Cluster) { failDisks(c, kvtest.DiskReadOnly, 0) },
@@ -208,7 +209,7 @@ func TestSimReadBesideStaleOwnerRunsNoBallot(t *testing.T) {
 			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				sicken(c)
 				for _, n := range c.Nodes() {
-					_, err := c.Node(1).DB().Put(t.Context(), n.ID(), value, kvstore.IfAbsent)
+					_, err := c.Node(1).DB().Put(t.Context(), n.ID(), large, kvstore.IfAbsent)
 					require.NoError(t, err)
 					ballots := n.DB().Metrics().Ballots
 					_, err = n.DB().Get(t.Context(), n.ID())

@@ -16,7 +16,7 @@ import (
 )
 
 func TestSimLivenessOverRedis(t *testing.T) {
-	for _, name := range []string{"read-only disk", "disk over quota", "hung disk"} {
+	for _, name := range []string{"read-only disk", "full disk"} {
 		liveness.Cell{Fault: liveness.FaultNamed(name), Scope: liveness.OneNode, Lasts: 30 * time.Second, Serve: serveRedis}.Run(t)
 	}
 }
