@@ -42,16 +42,20 @@ func fillDisks(c *kvtest.Cluster, nodes ...int) {
 		disk.SetCapacity(disk.Used() + 1<<20)
 	}
 	l := newLedger(c.Seed)
+	hasSpace := func(i int) bool { return probe.Store(c.Node(i).DB()).Engine().Full() == nil }
 	sim.WaitUntil(c, 5*time.Minute, "the volumes to fill", func() bool {
 		var b kvstore.Batch
 		for range 20 {
 			b.Put(l.NewKey(), []byte(l.newValue()))
 		}
 		_ = c.Node(0).DB().Apply(c.T.Context(), &b, kvstore.One) // It fails once all volumes are full.
-		hasSpace := func(i int) bool { return probe.Store(c.Node(i).DB()).Engine().Full() == nil }
+		// The next flush may free space, so the volumes must stay full for long enough that all members know.
+		if slices.ContainsFunc(nodes, hasSpace) {
+			return false
+		}
+		time.Sleep(15 * time.Second)
 		return !slices.ContainsFunc(nodes, hasSpace)
 	})
-	time.Sleep(5 * time.Second)
 }
 
 func forwardedCalls(c *kvtest.Cluster) (total uint64) {
