@@ -129,6 +129,8 @@ func TestFullVolume(t *testing.T) {
 		}
 		require.Empty(c.T, states(c, "suspect", "dead"))
 		_, err = c.Node(1).Put(ctx, "k", check.NewTestValue("k", id, 80))
+		require.NoError(c.T, err, "another member issues the timestamp")
+		_, err = c.Node(1).Put(ctx, "other", check.NewTestValue("other", 1, 80), kvstore.All)
 		require.ErrorIs(c.T, err, kvstore.ErrNoSpace, "no stamps without room")
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		require.True(c.T, kvstore.Retryable(err))
@@ -317,7 +319,8 @@ func TestStuckDisk(t *testing.T) {
 			}
 			time.Sleep(500 * time.Millisecond)
 		}
-		require.Greater(c.T, unsent, 3)
+		require.Equal(c.T, 1, unsent, "only the put that is first to wait for the disk fails")
+		require.Greater(c.T, c.Node(1).DB().Metrics().Forwards, uint64(3))
 		c.SlowDisk(1, 0)
 		time.Sleep(3 * time.Minute)
 		sim.PutTestValue(c, 1, "k", 100)
