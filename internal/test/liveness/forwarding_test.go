@@ -1,0 +1,53 @@
+//go:build system || invariants
+
+package liveness
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+// The members' clocks differ, so a write would lose to an earlier one if its timestamp did not build on that one's.
+func TestSimForwardedWritesKeepTheirOrder(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		c.Skew(1, 300*time.Millisecond)
+		c.Skew(2, 300*time.Millisecond)
+		failDisks(c, kvtest.DiskOverQuota, 0)
+		db := c.Node(0).DB()
+		forwards := forwardedCalls(c)
+		_, err := db.Put(t.Context(), "k", []byte("forwarded"), kvstore.One)
+		require.NoError(t, err)
+		c.FailDisk(0, kvtest.DiskHealthy)
+		_, err = db.Put(t.Context(), "k", []byte("local"), kvstore.One)
+		require.NoError(t, err)
+		require.Equal(t, forwards+1, forwardedCalls(c))
+		time.Sleep(time.Second)
+		it, err := db.Get(t.Context(), "k", kvstore.All)
+		require.NoError(t, err)
+		require.Equal(t, "local", string(it.Value))
+	})
+}
+
+func TestSimForwardedWriteKeepsItsExpiry(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		// After an idle time, each member must wait for its disk before it can issue a timestamp.
+		time.Sleep(time.Minute)
+		for i := range c.Nodes() {
+			c.FailDisk(i, kvtest.DiskHung)
+			time.AfterFunc(3*time.Second, func() { c.FailDisk(i, kvtest.DiskHealthy) })
+		}
+		expires := time.Now().Add(time.Hour)
+		_, err := c.Node(0).DB().Put(t.Context(), "k", value, kvstore.ExpiresAt(expires))
+		require.NoError(t, err)
+		require.Positive(t, forwardedCalls(c))
+		it, err := c.Node(1).DB().Get(t.Context(), "k")
+		require.NoError(t, err)
+		require.WithinDuration(t, expires, it.Expires, 10*time.Millisecond)
+	})
+}
