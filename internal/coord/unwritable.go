@@ -123,6 +123,8 @@ func mayReachLevelWithoutThisNode(owners []cluster.Target, need replica.Need, f 
 			err = errs.Down
 		case t.Local(), t.Unwritable:
 			err = errUnwritable
+		case t.Full && f.Op != OpDelete:
+			err = errs.NoSpace
 		}
 		if err != nil {
 			unable |= 1 << i

@@ -51,3 +51,16 @@ func TestSimForwardedWriteKeepsItsExpiry(t *testing.T) {
 		require.WithinDuration(t, expires, it.Expires, 10*time.Millisecond)
 	})
 }
+
+// Forwarding the put would store it at one owner, and leave its outcome unknown.
+func TestSimOnlyDeletesAreForwardedBesideFullOwner(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		fillDisks(c, 1)
+		failDisks(c, kvtest.DiskReadOnly, 0)
+		db := c.Node(0).DB()
+		_, err := db.Put(t.Context(), "k", make([]byte, 500_000))
+		require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err), "%v", err)
+		require.ErrorIs(t, err, kvstore.ErrReadOnly)
+		require.NoError(t, db.Delete(t.Context(), "k"))
+	})
+}
