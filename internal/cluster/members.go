@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
-	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
@@ -299,8 +298,7 @@ func (m *membership) tick() error {
 	// Save a new upper bound on timestamps. If the disk hangs, this blocks the loop and stops gossip. That is
 	// intended: the other members then declare this node dead.
 	err := m.cluster.store.Clock.RefreshTimestampCeiling()
-	// After a failure the clock tries again at each tick, so its result follows the state of the disk.
-	m.setUnwritable(errs.IsAny(err, errs.NoSpace, errs.ReadOnly))
+	m.setUnwritable(m.cluster.store.Clock.IsRefreshRefused())
 	if !isDiskUnwritable(err) {
 		return err
 	}

@@ -70,6 +70,8 @@ type Clock struct {
 	lastAtSave atomic.Uint64
 	// used is set if timestamps were issued or writes accepted since the clock's upper bound was last saved.
 	used atomic.Bool
+	// isRefreshRefused is set if the disk refused the last periodic save of the upper bound.
+	isRefreshRefused atomic.Bool
 
 	saving  run.Semaphore // guards ceiling, and is held while a new value is synced to disk
 	ceiling uint64
@@ -411,10 +413,18 @@ func (c *Clock) raiseCeilingIfAlmostReached() error {
 	stamp := c.stamps.Now()
 	next := c.nextCeiling(stamp)
 	if !c.used.Load() || c.ceiling > stamp+(next.Stamp-stamp)/2 {
+		c.isRefreshRefused.Store(false)
 		return nil
 	}
-	return c.saveCeilingLocked(next)
+	err := c.saveCeilingLocked(next)
+	c.isRefreshRefused.Store(errs.IsAny(err, errs.NoSpace, errs.ReadOnly))
+	return err
 }
+
+// IsRefreshRefused reports whether the last refresh of the upper bound found the disk full or read-only. Unlike the
+// result of RefreshTimestampCeiling, it covers refreshes in the background. Each refresh after a failure tries the disk
+// again, so the answer follows the disk's state.
+func (c *Clock) IsRefreshRefused() bool { return c.isRefreshRefused.Load() }
 
 // RaiseCeilingAboveLastStamp saves an upper bound just above all timestamps seen so far. It ignores the wall clock,
 // so it is safe to call while that clock may be wrong, before it has been checked against other members

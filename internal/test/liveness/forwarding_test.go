@@ -64,3 +64,20 @@ func TestSimOnlyDeletesAreForwardedBesideFullOwner(t *testing.T) {
 		require.NoError(t, db.Delete(t.Context(), "k"))
 	})
 }
+
+// Disks often become slow before they fail, and the clock saves its upper bound in the background on a slow disk.
+func TestSimSlowDiskThatFailsIsReported(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		for i := range c.Nodes() {
+			c.SlowDisk(i, time.Second)
+		}
+		failDisks(c, kvtest.DiskHealthy, 0, 1, 2)
+		failDisks(c, kvtest.DiskReadOnly, 0, 1)
+		time.Sleep(15 * time.Second)
+		for _, n := range c.Nodes()[:2] {
+			_, err := n.DB().Put(t.Context(), "k", value)
+			require.ErrorIs(t, err, kvstore.ErrReadOnly)
+			require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
+		}
+	})
+}
