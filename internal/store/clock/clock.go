@@ -292,7 +292,7 @@ func (c *Clock) IssueTimestamp(ctx context.Context, lowerBound uint64, deadline 
 var ErrStalled = errors.New("the disk has stalled")
 
 // IssueTimestampUnlessStalled is like IssueTimestamp. If stallsAfter is positive, it returns ErrStalled once the disk
-// write that it waits for has been running that long, whoever started it.
+// write that it waits for has been running that long, whoever started it, or cannot start because all workers are busy.
 func (c *Clock) IssueTimestampUnlessStalled(
 	ctx context.Context, lowerBound uint64, deadline time.Time, stallsAfter time.Duration,
 ) (uint64, error) {
@@ -308,6 +308,9 @@ func (c *Clock) IssueTimestampUnlessStalled(
 			return 0, err
 		}
 		r := c.startTimestampCeilingWrite(func() error { return c.raiseTimestampCeilingAbove(lowerBound) })
+		if r == nil && stallsAfter > 0 {
+			return 0, ErrStalled
+		}
 		if r == nil {
 			return 0, fmt.Errorf("%w: %d requests wait for the disk", errs.Overloaded, run.MaxWorkers)
 		}

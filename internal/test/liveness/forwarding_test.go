@@ -3,12 +3,15 @@
 package liveness
 
 import (
+	"fmt"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -78,6 +81,31 @@ func TestSimSlowDiskThatFailsIsReported(t *testing.T) {
 			_, err := n.DB().Put(t.Context(), "k", value)
 			require.ErrorIs(t, err, kvstore.ErrReadOnly)
 			require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
+		}
+	})
+}
+
+// The clock needs a worker to save its upper bound, but requests that wait for the hung disk have taken them all.
+func TestSimBusyNodeWithHungDiskForwards(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		db := c.Node(0).DB()
+		_, err := db.Put(t.Context(), "k", value)
+		require.NoError(t, err)
+		c.FailDisk(0, kvtest.DiskHung)
+		var callers sync.WaitGroup
+		for i := range probe.MaxWorkers + 50 {
+			callers.Go(func() {
+				var b kvstore.Batch
+				b.Put(fmt.Sprint("a", i), value)
+				b.Put(fmt.Sprint("b", i), value)
+				_ = db.Apply(t.Context(), &b) // Only the puts below are checked.
+			})
+		}
+		callers.Wait()
+		for range 20 {
+			time.Sleep(time.Second)
+			_, err = db.Put(t.Context(), "k", value)
+			require.NoError(t, err, "at %v", c.Now())
 		}
 	})
 }
