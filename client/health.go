@@ -42,6 +42,7 @@ type nodeHealth struct {
 	failures atomic.Int32 // consecutive failures
 	// unresponsive is set when the node leaves a call unanswered for too long, and cleared by its next reply.
 	unresponsive atomic.Bool
+	isolation    isolationCheck
 	// latency is a time-weighted moving average of the latency of Get.
 	latency atomic.Int64
 
@@ -81,6 +82,9 @@ func (h *nodeHealth) recordReply(now monotonicTime) {
 func (h *nodeHealth) updateCircuitBreaker(hasFailed bool) {
 	if hasFailed {
 		h.failures.Store(min(h.failures.Load()+1, maxFailures))
+		if h.isBreakerOpen() {
+			h.isolation.isSuspected.Store(true)
+		}
 	} else if h.failures.Load() != 0 {
 		h.failures.Store(0)
 	}

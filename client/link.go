@@ -102,6 +102,7 @@ func (l *link) pollClusterLayout(peer *transport.Peer) error {
 			l.route.clock.addReading(a.ClockReading, monotonicNow())
 		}
 		l.route.health.recordReply(monotonicNow())
+		l.route.health.isolation.probeIfSuspected(peer)
 		peer.Ping()
 	}
 }

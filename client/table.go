@@ -123,6 +123,8 @@ type routeCriteria struct {
 const (
 	costDistant = 1 << iota
 	costSlow
+	// costIsolated only chooses among a key's owners, because a probe also fails if the other owners are down.
+	costIsolated
 	costNotOwner
 	costOtherCentre
 	costBreakerOpen
@@ -209,6 +211,9 @@ func (r *route) cost(criteria *routeCriteria, now monotonicTime) (cost int) {
 	}
 	if !r.near {
 		cost += costOtherCentre
+	}
+	if r.health.isolation.isIsolated.Load() {
+		cost += costIsolated
 	}
 	if r.health.isBreakerOpen() && !r.health.isRecoveryProbeDue(now) {
 		cost += costBreakerOpen

@@ -1,0 +1,65 @@
+package client
+
+import (
+	"sync/atomic"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/transport"
+)
+
+// defaultProbeKey is read if no call has been overdue at the node. The key need not exist.
+const defaultProbeKey = "kvstore-client-probe"
+
+// An isolationCheck finds out whether a node that has let calls down is cut off from the other members.
+//
+// Such a node still answers heartbeats and looks ready, so callers would keep paying for the discovery that it cannot
+// serve them. The client instead reads a key there after each heartbeat, until the node reaches a quorum again.
+type isolationCheck struct {
+	// isSuspected is set when calls fail or stay unanswered. Only a suspected node is probed.
+	isSuspected atomic.Bool
+	// isIsolated is set if the latest probe found no quorum.
+	isIsolated atomic.Bool
+	isProbing  atomic.Bool
+	// key is the key of the latest overdue call, or nil. A client with limited grants may not read defaultProbeKey.
+	key atomic.Pointer[string]
+}
+
+// suspectAfterOverdueCall starts the probes, and makes them read the call's key.
+func (c *isolationCheck) suspectAfterOverdueCall(key string) {
+	c.key.Store(&key)
+	c.isSuspected.Store(true)
+}
+
+// probeIfSuspected sends a probe unless one is in flight. It does not wait for the answer.
+func (c *isolationCheck) probeIfSuspected(peer *transport.Peer) {
+	if !c.isSuspected.Load() || !c.isProbing.CompareAndSwap(false, true) {
+		return
+	}
+	q := wire.Request{Op: wire.Get}
+	q.Key = defaultProbeKey
+	if key := c.key.Load(); key != nil {
+		q.Key = *key
+	}
+	// An outage of another data centre is no reason to prefer one local node to another.
+	q.Level = coord.LocalQuorum
+	if err := peer.Call(uint8(q.Op), run.Now().Add(wire.Heartbeat), nil, q.Append(nil), c, 0); err != nil {
+		c.isProbing.Store(false)
+	}
+}
+
+// Complete receives a probe's reply from the transport.
+func (c *isolationCheck) Complete(_ uint64, reply []byte, err error) {
+	isIsolated := showsIsolation(decodeReplyOrError(reply, err))
+	c.isIsolated.Store(isIsolated)
+	c.isSuspected.Store(isIsolated)
+	c.isProbing.Store(false)
+}
+
+// showsIsolation reports whether a probe has failed for lack of a quorum. A refusal, such as for overload or for
+// missing grants, says nothing about the other members, and ends the probes.
+func showsIsolation(answer replyOrError) bool {
+	return errs.IsAny(answer.transportErr, transport.ErrDeadline) || errs.IsAny(answer.Err, errs.Unavailable, errs.Timeout)
+}
