@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -65,14 +66,10 @@ func (db *DB) isStopping() bool { return db.move.IsStopping() || db.clients.IsDr
 // findProblems returns all problems that the report shows.
 func (db *DB) findProblems(r *statusReport) []condition.Condition {
 	all := slices.Concat(db.ownProblems(r), settingsProblems(r), r.status.sharedProblems(), db.inspect.FlappingProblems())
-	for i, c := range all {
-		if c.Name == "no-writes" {
-			all[i].Advice = r.withReplacementAdvice(c.Member, c.Advice)
-		}
-	}
 	for _, m := range r.members {
 		all = inspect.AppendRelayed(all, m.Problems)
 	}
+	all = r.refineNoWritesAdvice(all)
 	if health := r.clusterHealth(); health != nil {
 		return slices.Concat(health.Problems(all), all, r.profiles.ZoneProblems(r.view))
 	}
@@ -92,6 +89,27 @@ func (r *statusReport) clusterHealth() *inspect.ClusterHealth {
 		health.Waiting = s.Change.Waiting
 	}
 	return health
+}
+
+// refineNoWritesAdvice merges the members' stall reports into their "no-writes" problems, and adds how to replace them.
+func (r *statusReport) refineNoWritesAdvice(all []condition.Condition) []condition.Condition {
+	isStalled := map[string]bool{}
+	for _, c := range all {
+		if inspect.IsStallReport(c) {
+			isStalled[cmp.Or(c.Member, r.status.NodeID)] = true
+		}
+	}
+	all = slices.DeleteFunc(all, inspect.IsStallReport)
+	for i, c := range all {
+		if c.Name != "no-writes" {
+			continue
+		}
+		if isStalled[c.Member] {
+			c.Advice = inspect.StalledDiskAdvice(c.Member)
+		}
+		all[i].Advice = r.withReplacementAdvice(c.Member, c.Advice)
+	}
+	return all
 }
 
 // withReplacementAdvice extends the advice for a member that takes no writes by the command that replaces it. It does not

@@ -33,6 +33,12 @@ func diskProblems(r diskhealth.Report, refusesWrites bool) (all []condition.Cond
 }
 
 // refusesWrites reports whether this node's volume is full, or its disk has failed or hangs.
-func (in *Inspector) refusesWrites() bool {
-	return in.store.Engine().Refuses() || in.store.RecentlyRanOutOfSpace() || in.store.Throttle.RecentWALLatency() > in.WALStallThreshold()
+func (in *Inspector) refusesWrites() bool { return in.isDiskFullOrFailed() || in.isWALStalled() }
+
+func (in *Inspector) isDiskFullOrFailed() bool {
+	return in.store.Engine().Refuses() || in.store.RecentlyRanOutOfSpace()
+}
+
+func (in *Inspector) isWALStalled() bool {
+	return in.store.Throttle.RecentWALLatency() > in.WALStallThreshold()
 }

@@ -1,0 +1,50 @@
+//go:build system || invariants
+
+package integration_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+func TestSimNoWritesAdviceNamesTheCause(t *testing.T) {
+	const stalled, full = "hangs or is very slow", "make space"
+	for _, test := range []struct {
+		name        string
+		cause       func(c *kvtest.Cluster)
+		says, omits string
+	}{
+		{"slow", func(c *kvtest.Cluster) { c.SlowDisk(1, time.Minute) }, stalled, full},
+		{"full", func(c *kvtest.Cluster) { c.Node(1).Disk().SetCapacity(c.Node(1).Disk().Used()) }, full, stalled},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+				c.Settle()
+				test.cause(c)
+				for k := range 50 {
+					_, err := c.Node(0).DB().Put(ctx, fmt.Sprint("key", k), make([]byte, 2000))
+					require.NoError(c.T, err)
+					time.Sleep(200 * time.Millisecond)
+				}
+				for _, node := range []int{0, 1} {
+					var advice []string
+					for _, p := range sim.Status(c, node).Problems {
+						if p.Condition == "no-writes" {
+							advice = append(advice, p.Advice)
+						}
+					}
+					require.Len(c.T, advice, 1, "at node %d", node)
+					require.Contains(c.T, advice[0], "n1 takes no writes")
+					require.Contains(c.T, advice[0], test.says)
+					require.NotContains(c.T, advice[0], test.omits)
+				}
+			})
+		})
+	}
+}
