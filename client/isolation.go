@@ -13,12 +13,12 @@ import (
 // defaultProbeKey is read if no call has been overdue at the node. The key need not exist.
 const defaultProbeKey = "kvstore-client-probe"
 
-// An isolationCheck finds out whether a node that has let calls down is cut off from the other members.
+// An isolationCheck finds out whether a node at which calls keep failing is cut off from the other members.
 //
 // Such a node still answers heartbeats and looks ready, so callers would keep paying for the discovery that it cannot
 // serve them. The client instead reads a key there after each heartbeat, until the node reaches a quorum again.
 type isolationCheck struct {
-	// isSuspected is set when calls fail or stay unanswered. Only a suspected node is probed.
+	// isSuspected is set when the node's circuit breaker opens. Only a suspected node is probed.
 	isSuspected atomic.Bool
 	// isIsolated is set if the latest probe found no quorum.
 	isIsolated atomic.Bool
@@ -27,11 +27,7 @@ type isolationCheck struct {
 	key atomic.Pointer[string]
 }
 
-// suspectAfterOverdueCall starts the probes, and makes them read the call's key.
-func (c *isolationCheck) suspectAfterOverdueCall(key string) {
-	c.key.Store(&key)
-	c.isSuspected.Store(true)
-}
+func (c *isolationCheck) setProbeKey(key string) { c.key.Store(&key) }
 
 // probeIfSuspected sends a probe unless one is in flight. It does not wait for the answer.
 func (c *isolationCheck) probeIfSuspected(peer *transport.Peer) {

@@ -6,6 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore"
+	"example.com/kvstore/client"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -18,15 +20,26 @@ func TestIsolatedNodeIsAvoidedUntilItRecovers(t *testing.T) {
 		// callInterval is long enough for each call to qualify as a trial of a failing node.
 		callInterval = 600 * time.Millisecond
 	)
-	for name, dialsAfterFault := range map[string]bool{"connected client": false, "new client": true} {
-		t.Run(name, func(t *testing.T) {
-			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
-				cl := c.Client(nil)
+	grants := []kvstore.Grant{
+		{Name: "app", Tokens: []string{"app-token"}, Read: []string{"key/"}, Write: []string{"key/"}},
+		{Name: "all", Tokens: []string{"all-token"}, Read: []string{""}, Write: []string{""}},
+	}
+	options := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Grants = grants }}
+	for _, test := range []struct {
+		name, token     string
+		dialsAfterFault bool
+	}{
+		{"connected client with limited grants", "app-token", false},
+		{"new client", "all-token", true},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			sim.RunWhenReady(t, options, func(t *testing.T, c *kvtest.Cluster) {
+				cl := c.Client(&client.Options{Token: test.token})
 				k := keyAt(cl.Ring(), isolated)
 				c.Partition([]int{isolated})
-				if dialsAfterFault {
+				if test.dialsAfterFault {
 					time.Sleep(15 * time.Second)
-					cl = c.Client(nil)
+					cl = c.Client(&client.Options{Token: test.token})
 				}
 				for began := c.Now(); c.Now()-began < 15*time.Second; time.Sleep(callInterval) {
 					_, _ = cl.Put(ctx, k, nil) // These calls may fail while the client adapts.

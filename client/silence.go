@@ -40,7 +40,7 @@ func (s *silenceCheck) check(t *task, r *route, op wire.Op, silentFor time.Durat
 	switch {
 	case silentFor > unresponsiveAfter:
 		r.health.unresponsive.Store(true)
-		r.health.isolation.suspectAfterOverdueCall(t.key)
+		r.health.isolation.setProbeKey(t.key)
 	case silentFor >= probeAfter && carriesFunctionResult && s.probe == nil:
 		s.probe = t.sendProbe(r)
 	}
