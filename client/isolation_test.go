@@ -1,0 +1,64 @@
+package client_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+func TestIsolatedNodeIsAvoidedUntilItRecovers(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
+	const (
+		isolated = 1
+		// callInterval is long enough for each call to qualify as a trial of a failing node.
+		callInterval = 600 * time.Millisecond
+	)
+	grants := []kvstore.Grant{
+		{Name: "app", Tokens: []string{"app-token"}, Read: []string{"key/"}, Write: []string{"key/"}},
+		{Name: "all", Tokens: []string{"all-token"}, Read: []string{""}, Write: []string{""}},
+	}
+	options := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Grants = grants }}
+	for _, test := range []struct {
+		name, token     string
+		dialsAfterFault bool
+	}{
+		{"connected client with limited grants", "app-token", false},
+		{"new client", "all-token", true},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			sim.RunWhenReady(t, options, func(t *testing.T, c *kvtest.Cluster) {
+				cl := c.Client(&client.Options{Token: test.token})
+				k := keyAt(cl.Ring(), isolated)
+				c.Partition([]int{isolated})
+				if test.dialsAfterFault {
+					time.Sleep(15 * time.Second)
+					cl = c.Client(&client.Options{Token: test.token})
+				}
+				for began := c.Now(); c.Now()-began < 15*time.Second; time.Sleep(callInterval) {
+					_, _ = cl.Put(ctx, k, nil) // These calls may fail while the client adapts.
+				}
+				for range 20 {
+					began := c.Now()
+					put(t, cl, k, "v")
+					require.Less(t, c.Now()-began, 100*time.Millisecond)
+					time.Sleep(callInterval)
+				}
+
+				c.Heal()
+				c.Settle()
+				time.Sleep(3 * time.Second)
+				at, _ := trace(c, func() { get(t, cl, k) })
+				require.EqualValues(t, isolated, at)
+				_, hops := trace(c, func() { time.Sleep(3 * time.Second) })
+				require.Zero(t, hops, "the probes have not stopped")
+			})
+		})
+	}
+}
