@@ -30,6 +30,8 @@ type MissedWrites struct {
 	// Up is the number of other owners that are up, and Answered is how many of them have replied. Complete counts those
 	// that have replied and have missed no writes.
 	Up, Answered, Complete int
+	// Unknown counts the other owners, up or down, that have not replied and for which no member holds writes.
+	Unknown int
 }
 
 // AreTolerated reports whether this node stays healthy even if it has missed writes. Otherwise an overload or packet loss
@@ -37,7 +39,7 @@ type MissedWrites struct {
 // complete.
 func (m MissedWrites) AreTolerated() bool {
 	if m.WasAway || m.Up == 0 {
-		return m.Answered > 0 && m.Complete == 0
+		return m.Answered > 0 && m.Complete+m.Unknown == 0
 	}
 	owners := m.Up + 1
 	return 2*m.Complete < owners
@@ -55,7 +57,7 @@ func (in *Inspector) FindMissedWrites(v *cluster.View, answers []cluster.Answer)
 			behind[v.Successor(target)] = true
 		}
 	}
-	var answered []uint64
+	answered := map[uint64]bool{} // has an entry for each other owner
 	for i, a := range answers {
 		n := &v.Nodes[i]
 		if !n.Near || n.Local() {
@@ -63,8 +65,8 @@ func (in *Inspector) FindMissedWrites(v *cluster.View, answers []cluster.Answer)
 		}
 		// A member that fails to reply is assumed to hold no writes for others.
 		reply, err := cluster.DecodeAnswer(a, replica.DecodeConditionReply)
-		if err == nil && v.Members[i].Weight > 0 {
-			answered = append(answered, n.UID)
+		if v.Members[i].Weight > 0 {
+			answered[n.UID] = err == nil
 		}
 		if ring.Set(reply.Needed).Len() > 0 {
 			behind[n.UID] = true
@@ -78,10 +80,16 @@ func (in *Inspector) FindMissedWrites(v *cluster.View, answers []cluster.Answer)
 		}
 	}
 	m.Up, _ = countOtherNearOwners(v)
-	m.Answered = len(answered)
-	for _, uid := range answered {
-		if !behind[uid] {
+	for uid, hasAnswered := range answered {
+		if hasAnswered {
+			m.Answered++
+		}
+		switch {
+		case behind[uid]:
+		case hasAnswered:
 			m.Complete++
+		default:
+			m.Unknown++
 		}
 	}
 	return m

@@ -23,9 +23,10 @@ func TestMissedWritesAreTolerated(t *testing.T) {
 		{"eight of nine", 8, 8, 1, true, false},
 		{"nine of nine", 8, 8, 0, true, true},
 		{"the others are too busy to reply", 2, 0, 0, true, false},
+		{"one has missed writes, and one is silent", 2, 1, 0, true, false},
 		{"the only owner", 0, 0, 0, false, false},
 	} {
-		m := MissedWrites{Up: test.up, Answered: test.answered, Complete: test.complete}
+		m := MissedWrites{Up: test.up, Answered: test.answered, Complete: test.complete, Unknown: test.up - test.answered}
 		require.Equal(t, test.afterOverload, m.AreTolerated(), test.name)
 		m.WasAway = true
 		require.Equal(t, test.afterAbsence, m.AreTolerated(), "%s, after an absence", test.name)
