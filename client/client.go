@@ -212,7 +212,7 @@ func (c *Client) Metrics() Metrics {
 			continue
 		}
 		m.Connected = append(m.Connected, r.Node)
-		if r.health.isBreakerOpen() || r.health.unresponsive.Load() {
+		if r.health.isBreakerOpen() || r.health.unresponsive.Load() || r.health.isolation.isIsolated.Load() {
 			m.Avoided = append(m.Avoided, r.Node)
 		}
 	}
