@@ -61,7 +61,11 @@ func failedSyncs(t testing.TB, pages vfs.Pages, step, value int) {
 	opened, refused := 0, 0
 	for i := 0; i < syncs; i += step {
 		w := newWorkload(0)
-		tree, err := Open("db", small(vfs.Faulty(w.disk, vfs.FailSync(i, pages))))
+		fault := vfs.FailSync(i, pages)
+		if value > minMemtableBytes/10 {
+			fault = keepNewFilesFailing(fault)
+		}
+		tree, err := Open("db", small(vfs.Faulty(w.disk, fault)))
 		if err != nil {
 			require.ErrorIs(t, err, vfs.ErrInjected)
 			refused++
@@ -96,6 +100,27 @@ func failedSyncs(t testing.TB, pages vfs.Pages, step, value int) {
 		}
 	}
 	t.Logf("%d failed syncs under a running tree, %d during Open", opened, refused)
+}
+
+// keepNewFilesFailing repeats a failed sync of a table or a new segment for all later ones. A tree whose memtables are full
+// would otherwise refuse some batches and then resume, but a workload can verify only a prefix of its batches.
+func keepNewFilesFailing(fault vfs.Hook) vfs.Hook {
+	var first atomic.Pointer[error]
+	return func(op vfs.Op) error {
+		err := fault(op)
+		isNewSegment := op.Kind == vfs.OpSync && strings.HasSuffix(op.Name, ".log")
+		isTable := op.Kind.Syncs() && strings.HasSuffix(op.Name, ".table")
+		if !isNewSegment && !isTable {
+			return err
+		}
+		if err != nil {
+			first.Store(&err)
+		}
+		if repeated := first.Load(); repeated != nil {
+			return *repeated
+		}
+		return nil
+	}
 }
 
 // restartAndFlush opens a disk whose page cache has outlived a failed sync, and flushes the tree. It
