@@ -23,7 +23,9 @@ var machineRows = []row{
 		cause: func(w *world) { w.form(0, 1, 2); w.Cut(0, 1); w.Cut(1, 0) },
 		says:  []string{"check the routes and firewalls"},
 		remedy: func(w *world) {
-			w.ElementsMatch([]int{0, 1}, []int{w.culprit("%s does not reach"), w.culprit("does not reach %s")})
+			// The message may go on with the link's other direction.
+			target := w.named("does not reach %s")[0]
+			w.ElementsMatch([]int{0, 1}, []int{w.culprit("%s does not reach"), target})
 			w.Heal()
 		},
 	},
