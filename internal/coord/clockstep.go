@@ -77,11 +77,15 @@ func (c *Coordinator) awaitClocksForBallot(ctx context.Context, found vclock.Set
 // awaitClocksForTTL waits for the comparison of the clocks if w would store a doubtful value, which would expire as
 // soon as the step is confirmed. It reports whether the value was doubtful.
 func (c *Coordinator) awaitClocksForTTL(ctx context.Context, w *Write) (wasDoubtful bool) {
-	if w.TTL == 0 {
+	ttl := w.TTL
+	if w.Mutation != nil {
+		ttl = w.Mutation.TTL
+	}
+	if ttl == 0 {
 		return false
 	}
 	step := c.cluster.ClockStep()
-	if step.IsZero() || !step.Spans(c.expiryUnixMillis(&w.Options)) || !w.needsMajority(c.cluster.View()) {
+	if step.IsZero() || !step.Spans(c.expiryUnixMillis(&Options{TTL: ttl})) || !w.needsMajority(c.cluster.View()) {
 		return false
 	}
 	// Without a timely verdict, the write goes by the agreed time, as if it had preceded the step.
