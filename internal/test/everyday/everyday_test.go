@@ -110,7 +110,10 @@ func (s *statusCount) add(c *kvtest.Cluster) {
 			continue // The node is stopping or starting.
 		}
 		s.all++
-		isAlarm := func(p kvstore.Problem) bool { return p.Level >= slog.LevelWarn || p.Tolerable }
+		// A hiccup of the simulated volumes makes a disk slow for a moment, which the status rightly reports.
+		isAlarm := func(p kvstore.Problem) bool {
+			return p.Condition != "slow-disk" && (p.Level >= slog.LevelWarn || p.Tolerable)
+		}
 		if slices.ContainsFunc(status.Problems, isAlarm) {
 			s.warned++
 			c.T.Errorf("%s raises a false alarm: %+v", status.NodeID, status.Problems)
