@@ -100,6 +100,7 @@ func TestSimConfinedIsNotReadyForQuorum(t *testing.T) {
 			require.ErrorIs(c.T, err, refusal)
 			c.Partition(westCentre)
 		}
+		time.Sleep(time.Minute) // A recovery is offered only for a lasting outage.
 		s, err := db.Status(ctx)
 		require.NoError(c.T, err)
 		require.False(c.T, s.Ready)

@@ -80,7 +80,9 @@ func TestFailedLogIsRead(t *testing.T) {
 		}
 		sim.RequireTestValue(c, 0, "k", 1, kvstore.All)
 		sim.PutTestValue(c, 2, "k", 2)
-		require.ErrorIs(c.T, putError(c, 1), kvstore.ErrReadOnly)
+		require.NoError(c.T, putError(c, 1), "the other owners store the put")
+		_, err := c.Node(1).Put(ctx, "refused", check.NewTestValue("refused", 1, 80), kvstore.All)
+		require.ErrorIs(c.T, err, kvstore.ErrReadOnly)
 	})
 }
 
