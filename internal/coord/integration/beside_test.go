@@ -170,6 +170,7 @@ func TestSimLosingUpdateKeepsLowChange(t *testing.T) {
 		require.NoError(t, db(c, 1).Counter("key").Add(ctx, 100))
 		c.Heal()
 		c.Settle()
+		sim.AwaitConnections(c)
 		count, err := db(c, 1).Counter("key").Value(ctx, kvstore.All)
 		require.NoError(t, err)
 		require.EqualValues(t, 111, count)

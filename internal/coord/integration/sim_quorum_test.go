@@ -206,6 +206,7 @@ func TestSimPartition(t *testing.T) {
 				require.NotZero(c.T, outcomes[kvstore.Unknown])
 				c.Heal()
 				c.Settle()
+				sim.AwaitConnections(c)
 				for k := range 20 {
 					key := fmt.Sprint("key", k)
 					sim.PutTestValue(c, 2, key, 200+k) // above whatever the minority kept

@@ -69,6 +69,7 @@ func failedWriteStaysAway(t *testing.T, c *kvtest.Cluster) error {
 	absent(t, db(c, 1), "key", kvstore.Strong)
 	c.Heal()
 	c.Settle()
+	sim.AwaitConnections(c)
 	if it, err := db(c, 0).Get(ctx, "key", kvstore.Strong); !errors.Is(err, kvstore.ErrNotFound) {
 		return fmt.Errorf("the key holds %q: %v", it.Value, err)
 	}

@@ -209,7 +209,7 @@ func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Viol
 		key := sim.KeyOwnedBy(c.Node(3).DB(), "n0", "n1", "n2")
 		require.Len(c.T, r.Owners(r.Partition(ring.Token(key))), 3)
 		sim.PutTestValue(c, 3, key, 1)
-		far.Store(int64(6 * time.Second))
+		far.Store(int64(4500 * time.Millisecond)) // A longer silence may close the connection.
 		c.Cut(3, 2)
 		done := make(chan struct{})
 		go func() {

@@ -3,6 +3,7 @@
 package nodetest
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -246,9 +247,13 @@ func TestSimStampsAfterPause(t *testing.T) {
 			c.Freeze(0, pause)
 			for end := c.Now() + pause + 3*time.Second; c.Now() < end; {
 				err := c.Node(0).DB().Counter("k").Add(ctx, 1)
-				require.NoError(c.T, err, "after a pause of %v", pause)
+				// The others close their connections after about 6 s of silence, perhaps just as the node resumes.
+				if pause < 6*time.Second || !errors.Is(err, kvstore.ErrUnavailable) {
+					require.NoError(c.T, err, "after a pause of %v", pause)
+				}
 				time.Sleep(50 * time.Millisecond)
 			}
+			require.NoError(c.T, c.Node(0).DB().Counter("k").Add(ctx, 1), "3 s after a pause of %v", pause)
 		})
 	}
 }
