@@ -14,7 +14,6 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/cluster/fleet"
-	"example.com/kvstore/internal/inspect"
 	"example.com/kvstore/internal/inspect/limits"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm/vfs"
@@ -48,8 +47,7 @@ const (
 // To avoid taking all nodes out of service at once, Health ignores:
 //
 //   - Data that an existing member is receiving during rebalancing, which the old owners still serve.
-//   - Missed writes, if most members have missed some, as after an overload. A node that was down or cut off ignores
-//     them only if all other members have missed some too.
+//   - Missed writes, if all other members have missed some too.
 //   - Slow syncs of up to half of MaxRequest, if half of the other members are slow too.
 //   - A full volume and the writes missed because of it, if half of the other members reject writes too.
 //
@@ -130,10 +128,9 @@ func (db *DB) checkServingState() error {
 		}
 	}
 	lacking := db.store.Damage.IncompletePartitions()
-	// Missed writes make the node unhealthy too, but only if it has the disk space to catch up.
-	behind := v.Held.Intersect(db.repair.PartitionsBehindOwnDataCentre())
-	if behind.Len() > 0 && !refuses && !standby && !db.currentHealthProbe().toleratesMissedWrites() {
-		lacking = behind.Union(lacking)
+	if !refuses {
+		// Missed writes make the node unhealthy too, but only if it has the disk space to catch up.
+		lacking = db.repair.PartitionsBehindOwnDataCentre().Union(lacking)
 	}
 	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
 		if v.Alone() {
@@ -271,8 +268,6 @@ type peerReports struct {
 	checkMissedWrites func() error
 	// othersRefuseWrites reports whether at least half of the other members reject writes.
 	othersRefuseWrites func() bool
-	// toleratesMissedWrites reports whether so many members have missed writes that this node may have missed some too.
-	toleratesMissedWrites func() bool
 }
 
 // requestPeerHealth asks the other members for their state. Standbys skip the query, because they store no data
@@ -280,10 +275,9 @@ type peerReports struct {
 func (db *DB) requestPeerHealth(deadline time.Time) peerReports {
 	v := db.cluster.View()
 	if v.Self >= 0 && v.Standing(int(v.Self)).Standby {
-		never := func() bool { return false }
-		return peerReports{checkMissedWrites: func() error { return nil }, othersRefuseWrites: never, toleratesMissedWrites: never}
+		return peerReports{checkMissedWrites: func() error { return nil }, othersRefuseWrites: func() bool { return false }}
 	}
-	wait := db.cluster.AskAll(v, replica.OpCondition, []byte(inspect.ReadinessRequest), nil, deadline)
+	wait := db.cluster.AskAll(v, replica.OpCondition, []byte{'*'}, nil, deadline)
 	var all []cluster.Answer
 	answered := make(chan struct{}) // closed once the replies have been collected
 	db.life.Go(func() {
@@ -294,19 +288,14 @@ func (db *DB) requestPeerHealth(deadline time.Time) peerReports {
 		<-answered
 		return all
 	}
-	missed := func() inspect.MissedWrites { return db.inspect.FindMissedWrites(v, answers()) }
-	checkMissedWrites := func() error {
-		m := missed()
-		if m.Holder == "" || m.AreTolerated() || db.store.Engine().Refuses() {
+	missed := func() error {
+		keeper := db.inspect.FindPeerWithWritesForThisNode(v, answers())
+		if keeper == "" || db.store.Engine().Refuses() {
 			return nil
 		}
-		return notReadyf("this node has missed writes, which %s has yet to hand over", m.Holder)
+		return notReadyf("this node has missed writes, which %s has yet to hand over", keeper)
 	}
-	return peerReports{
-		checkMissedWrites:     checkMissedWrites,
-		othersRefuseWrites:    func() bool { return db.inspect.DoHalfOfPeersRefuseWrites(v, answers()) },
-		toleratesMissedWrites: func() bool { return missed().AreTolerated() },
-	}
+	return peerReports{checkMissedWrites: missed, othersRefuseWrites: func() bool { return db.inspect.DoHalfOfPeersRefuseWrites(v, answers()) }}
 }
 
 // checkSyncLatency returns an error if the probe's write has taken too long to sync. The argument ownSyncs is the

@@ -150,7 +150,6 @@ func startNode(dir string, o *Options) (*DB, error) {
 	db.move.Start()
 	db.watches.Start()
 	db.startResourceMonitor()
-	db.inspect.StartTrackingAbsence()
 	db.restorer.Start()
 	if db.archiver != nil {
 		db.archiver.Start()

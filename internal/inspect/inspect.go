@@ -31,7 +31,6 @@ type Inspector struct {
 	services     sync.Map // maps a service name to its address
 	lastKeyCount atomic.Pointer[keyCountEstimate]
 	usageReaders run.Semaphore
-	caughtUp     atomic.Bool // the opposite of MissedWrites.WasAway
 
 	problems  atomic.Pointer[ProblemSources] // nil while the node is opening
 	pastGrace atomic.Pointer[[]condition.Condition]

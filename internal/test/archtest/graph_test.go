@@ -169,7 +169,6 @@ var graph = map[string]edges{
 	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/bridge", "internal/check", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/everyday":       {tests: []string{".", "client", "crdt", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock", "lsm/vfs", "typed"}},
 	"internal/test/liveness":       {imports: []string{".", "internal/test/effort", "internal/test/sim", "kvtest", "lock", "lsm/vfs"}, modules: []string{testify}, tests: []string{"gateway", "internal/test/nodetest/probe"}},
-	"internal/test/overload":       {tests: []string{".", "kvtest", "ring"}},
 	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
 	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
