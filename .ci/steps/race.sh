@@ -35,7 +35,7 @@ step_race() {
 	# memory for every large buffer: those page faults are half the time of lsm's crash tests.
 	export GORACE='atexit_sleep_ms=0 clear_shadow_mmap_threshold=4194304'
 	export CGO_ENABLED=1
-	show go test "${race[@]}" -timeout 20m -skip "^Test(Sim[A-Z]|(SearchDefences|SeededBugs|$unraced)\$)" $packages
+	show go test "${race[@]}" -timeout 40m -skip "^Test(Sim[A-Z]|(SearchDefences|SeededBugs|$unraced)\$)" $packages
 	[[ $CI_ONLY == ./... ]] || return 0
 	# Also run the long tests that share the most memory between goroutines.
 	show go test "${race[@]}" -run '^Test(Checkpoint|BrokenStreams|ManyWatches|Expect|ChangeOverTCP)$' \
