@@ -3,7 +3,7 @@
 # unraced lists the tests that this step skips. They have a single caller and check data volumes or Redis
 # compatibility. Other tests cover the same code with the race detector and the invariants tag, and `make torture`
 # runs these tests that way too.
-unraced='TooLargeIsRefusedAtOnce|CostOfFirstState|OpenFilesStay|ScanDoesBoundedWork|AStepCostsWhatItsCommandsDo'
+unraced='TooLargeIsRefusedAtOnce|CostOfFirstState|OpenFilesStay|ScanDoesBoundedWork|AStepCostsWhatItsCommandsDo|EncodedSetIsNotDecoded'
 unraced+='|ScriptsAnswerAsInRedis|GeneratedScriptsAnswerAsInRedis|EditsOfASetInOneStepAreThoseOfRedis'
 
 # unraced_packages lists the packages that this step leaves to `make torture`. They share little memory between
