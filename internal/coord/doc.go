@@ -9,7 +9,7 @@
 //	                fullwrite.go refuses a value if too few owners have free space
 //	plain writes    plain.go retries a write, writecall.go sends it, and tally.go counts the replies
 //	                ../paxos/write.go decides what follows each attempt
-//	causal writes   causal.go, update_causal.go
+//	causal writes   causal.go, update_causal.go, update_outrun.go
 //	strong calls    conditions.go and update.go run conditional writes and Updates through Paxos
 //	                stopwatch.go times an Update's function
 //	                mutate.go and renew.go change counters, sets and maps

@@ -9,26 +9,24 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-func TestVersionWithoutUnreadBallot(t *testing.T) {
-	put := vclock.Dot{Stamp: 300, Actor: 1}
-	first := paxos.WriteIDForBallot(128)
-	lower := paxos.WriteIDForBallot(256)
-	ballot := paxos.WriteIDForBallot(512)
-	read := vclock.History{}.Add(first)
-	whole := read.Add(put).Add(ballot)
-	withoutBallot := read.Add(put)
+func TestHasUnreadBallot(t *testing.T) {
+	put := vclock.Dot{Stamp: 600, Actor: 1}
+	lower := paxos.WriteIDForBallot(128)
+	ballot := paxos.WriteIDForBallot(256)
+	higher := paxos.WriteIDForBallot(512)
+	read := vclock.History{}.Add(ballot)
 	for name, test := range map[string]struct {
-		value vclock.Dot
-		read  vclock.History
-		want  vclock.Version
+		h, read vclock.History
+		want    bool
 	}{
-		"a read has found the ballot":      {ballot, whole, vclock.Version{Past: whole}},
-		"one owner has shown its value":    {ballot, read, vclock.Version{Past: read, Own: ballot}},
-		"a causal put has replaced it too": {put, read, vclock.Version{Past: withoutBallot}},
+		"a causal put":                 {read.Add(put), read, false},
+		"a plain put":                  {vclock.History{Floor: put}, read, false},
+		"a lower causal ballot":        {vclock.History{}.Add(lower), read, false},
+		"a higher causal ballot":       {read.Add(higher), read, true},
+		"the floor of a higher ballot": {vclock.History{Floor: higher}, read, true},
+		"the floor of a lower ballot":  {vclock.History{Floor: lower}, read, true},
+		"a floor that was read":        {vclock.History{Floor: ballot}, vclock.History{Floor: ballot}, false},
 	} {
-		set := vclock.Set{History: whole, Siblings: []vclock.Sibling{{Dot: test.value}}}
-		got := versionWithoutUnreadBallot(set, test.read)
-		require.True(t, test.want.Equal(got), "%s: %v", name, got)
-		require.Equal(t, test.read.Contains(lower), got.Contains(lower), name)
+		require.Equal(t, test.want, hasUnreadBallot(test.h, test.read), name)
 	}
 }
