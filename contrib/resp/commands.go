@@ -53,6 +53,8 @@ const (
 	flagUnqueued
 	// flagNestable marks a command without keys that is allowed in a script or transaction.
 	flagNestable
+	// flagTTL means that the command may compute an expiry from the current time.
+	flagTTL
 	// flagUnsupported marks a Redis command that kvstore does not implement.
 	flagUnsupported
 )
@@ -89,26 +91,27 @@ func init() {
 		{name: "strlen", arity: 2, class: classRead, flags: flagOneKey, run: strlen},
 		{name: "getrange", arity: 4, class: classRead, flags: flagOneKey | flagFetches, run: getrange},
 		{name: "mget", arity: -2, class: classRead, flags: flagAllKeys, run: mget},
-		{name: "set", arity: -3, class: classWrite, flags: flagOneKey | flagWrites, run: set, runBatch: tryRunSetsAsBatch},
-		{name: "setex", arity: 4, class: classWrite, flags: flagOneKey | flagWrites, run: set, runBatch: tryRunSetsAsBatch},
-		{name: "psetex", arity: 4, class: classWrite, flags: flagOneKey | flagWrites, run: set, runBatch: tryRunSetsAsBatch},
+		{name: "set", arity: -3, class: classWrite, flags: flagOneKey | flagWrites | flagTTL, run: set, runBatch: tryRunSetsAsBatch},
+		{name: "setex", arity: 4, class: classWrite, flags: flagOneKey | flagWrites | flagTTL, run: set, runBatch: tryRunSetsAsBatch},
+		{name: "psetex", arity: 4, class: classWrite, flags: flagOneKey | flagWrites | flagTTL, run: set, runBatch: tryRunSetsAsBatch},
 		{name: "mset", arity: -3, class: classWrite, flags: flagPairKeys | flagWrites, run: mset},
 
 		{name: "setnx", arity: 3, class: classReadWrite, flags: flagOneKey | flagWrites, edit: setnx},
 		{name: "msetnx", arity: -3, class: classReadWrite, flags: flagPairKeys | flagWrites, edit: setnx},
 		{name: "getset", arity: 3, class: classReadWrite, flags: flagOneKey | flagWrites | flagFetches, edit: getset},
 		{name: "getdel", arity: 2, class: classReadWrite, flags: flagOneKey | flagWrites | flagFetches, edit: getdel},
-		{name: "getex", arity: -2, class: classReadWrite, flags: flagOneKey | flagWrites | flagFetches, edit: getex},
+		{name: "getex", arity: -2, class: classReadWrite, flags: flagOneKey | flagWrites | flagTTL | flagFetches, edit: getex},
 		{name: "append", arity: 3, class: classReadWrite, flags: flagOneKey | flagWrites, edit: appendCommand},
 		{name: "incrbyfloat", arity: 3, class: classReadWrite, flags: flagOneKey | flagWrites, edit: incrByFloat},
 
 		{name: "watch", arity: -2, class: classRead, flags: flagAllKeys | flagTxKey | flagUnqueued, run: watch},
 		{name: "unwatch", arity: 1, class: classAnyGrant, flags: flagNestable, run: unwatch},
 		{name: "multi", arity: 1, class: classAnyGrant, flags: flagUnqueued, run: multi},
-		{name: "exec", arity: 1, class: classAnyGrant, flags: flagTxKey | flagWrites | flagUnqueued, run: execCommand, edit: runTransaction},
+		{name: "exec", arity: 1, class: classAnyGrant, flags: flagTxKey | flagWrites | flagTTL | flagUnqueued,
+			run: execCommand, edit: runTransaction},
 		{name: "discard", arity: 1, class: classAnyGrant, flags: flagUnqueued, run: discard},
-		{name: "eval", arity: -3, class: classRead, flags: flagScript | flagWrites | flagFetches, edit: runScript},
-		{name: "evalsha", arity: -3, class: classRead, flags: flagScript | flagWrites | flagFetches, edit: runScript},
+		{name: "eval", arity: -3, class: classRead, flags: flagScript | flagWrites | flagTTL | flagFetches, edit: runScript},
+		{name: "evalsha", arity: -3, class: classRead, flags: flagScript | flagWrites | flagTTL | flagFetches, edit: runScript},
 		{name: "eval_ro", arity: -3, class: classRead, flags: flagScript | flagFetches, edit: runScript},
 		{name: "evalsha_ro", arity: -3, class: classRead, flags: flagScript | flagFetches, edit: runScript},
 		{name: "script", arity: -2, class: classAnyGrant, run: scriptCommand},
@@ -153,8 +156,10 @@ func init() {
 		{name: "keys", arity: 2, class: classReadAny, run: keysCommand},
 		{name: "dbsize", arity: 1, class: classReadAny, run: dbsize},
 
-		{name: "expire", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: expiryCommand(seconds.parseExpire)},
-		{name: "pexpire", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: expiryCommand(millis.parseExpire)},
+		{name: "expire", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites | flagTTL,
+			runCombined: expiryCommand(seconds.parseExpire)},
+		{name: "pexpire", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites | flagTTL,
+			runCombined: expiryCommand(millis.parseExpire)},
 		{name: "expireat", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites,
 			runCombined: expiryCommand(unixSeconds.parseExpire)},
 		{name: "pexpireat", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites,

@@ -14,7 +14,7 @@ var conditionalSet = &command{
 	name:        "set",
 	arity:       -3,
 	class:       classReadWrite,
-	flags:       flagOneKey | flagWrites | flagFetches,
+	flags:       flagOneKey | flagWrites | flagTTL | flagFetches,
 	edit:        setConditionally,
 	runCombined: runAsOneAtomicUpdate,
 }

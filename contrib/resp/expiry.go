@@ -2,7 +2,10 @@ package resp
 
 import (
 	"math"
+	"slices"
 	"time"
+
+	"example.com/kvstore"
 )
 
 // maxTTL is about 290 years. Longer TTLs are clamped to it.
@@ -39,6 +42,26 @@ func (s expiryFormat) parse(r *request, i int, minValue int64) (time.Time, error
 		err = errorf("invalid expire time in '%s' command", r.cmd.name)
 	}
 	return time.UnixMilli(max(origin+n*s.unit, 0)), err
+}
+
+// maySetTTL reports whether the request may compute an expiry from the current time.
+func (r *request) maySetTTL() bool {
+	// SET needs five arguments for a TTL.
+	return r.cmd.hasFlag(flagTTL) && (r.cmd.name != "set" || len(r.args) >= 5)
+}
+
+// awaitTimeForTTLs delays requests that may set a TTL until a step of the node's clock is confirmed or refuted. An
+// expiry computed before that could already have passed. The requests have the same command, and the first has begun.
+func awaitTimeForTTLs(rs ...*request) {
+	if !slices.ContainsFunc(rs, (*request).maySetTTL) {
+		return
+	}
+	first := rs[0]
+	level := first.server.opts.Write
+	if first.cmd.edit != nil {
+		level = kvstore.Strong // An atomic update needs a majority at any level.
+	}
+	first.server.clocks.AwaitTimeForTTL(first.ctx, first.key, level)
 }
 
 // hasExpired reports whether the given expiry has been reached. The zero time never expires.

@@ -224,6 +224,7 @@ func (c *conn) appendReplyPart(r *request, part []byte) {
 func (r *request) execute(run func(*request) error) {
 	r.err = r.beginCommand()
 	if r.err == nil {
+		awaitTimeForTTLs(r)
 		r.err = run(r)
 	}
 	r.endCommand(r.err != nil)
@@ -239,6 +240,7 @@ func tryRunAsBatch(rs []*request) bool {
 
 // runBatchAndRecordMetrics executes a batch, and records each of its requests in the node's metrics and reports.
 func runBatchAndRecordMetrics(rs []*request) bool {
+	awaitTimeForTTLs(rs...)
 	first := rs[0]
 	shared := first.server.node.ShareCall(first.ctx)
 	first.ctx = shared
@@ -274,6 +276,7 @@ func runInKeyQueue(rs []*request) {
 		r.err = err
 	}
 	if err == nil {
+		awaitTimeForTTLs(rs...)
 		first.server.keyQueues.runInTurn(rs)
 	}
 	first.endCommand(rs[len(rs)-1].err != nil)

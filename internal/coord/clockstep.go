@@ -88,7 +88,19 @@ func (c *Coordinator) awaitClocksForTTL(ctx context.Context, w *Write) (wasDoubt
 	if step.IsZero() || !step.Spans(c.expiryUnixMillis(&Options{TTL: ttl})) || !w.needsMajority(c.cluster.View()) {
 		return false
 	}
+	c.awaitClocksBriefly(ctx)
+	return true
+}
+
+// AwaitClocksForNewExpiry waits for the comparison of the clocks after a step, unless the level is low. Call it before
+// computing a write's expiry time from NowForExpiry.
+func (c *Coordinator) AwaitClocksForNewExpiry(ctx context.Context, key string, level Level) {
+	if !c.cluster.ClockStep().IsZero() && c.levelNeedsMajority(key, level) {
+		c.awaitClocksBriefly(ctx)
+	}
+}
+
+func (c *Coordinator) awaitClocksBriefly(ctx context.Context) {
 	// Without a timely verdict, the write goes by the agreed time, as if it had preceded the step.
 	_ = c.cluster.AwaitVerdictOnClockStep(ctx, run.Now().Add(c.life.MaxClockOffset))
-	return true
 }

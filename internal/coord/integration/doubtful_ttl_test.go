@@ -1,0 +1,131 @@
+//go:build system || invariants
+
+package integration_test
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/gateway"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+// checkExpiryAfterSteps steps all clocks ahead before each write. The key must then expire a minute after the new time.
+func checkExpiryAfterSteps(t *testing.T, c *kvtest.Cluster, key string, writes ...func(now time.Time) error) {
+	for i, write := range writes {
+		time.Sleep(10 * time.Second)
+		offset := time.Duration(i+1) * time.Hour
+		stepAllClocks(c, offset)
+		now := time.Now().Add(offset)
+		require.NoError(t, write(now), "write %d", i)
+		time.Sleep(10 * time.Second)
+		it, err := db(c, 0).Get(ctx, key)
+		assert.NoError(t, err, "write %d", i)
+		assert.WithinDuration(t, now.Add(time.Minute), it.Expires, time.Second, "write %d", i)
+		require.NoError(t, db(c, 0).Delete(ctx, key))
+	}
+}
+
+func TestSimRemoteTTLCountsFromAStepOfAllClocks(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		warmUpBallots(t, c)
+		remote := c.Client(nil)
+		ttl := kvstore.TTL(time.Minute)
+		handler := gateway.Handler(db(c, 0), nil)
+		checkExpiryAfterSteps(t, c, "key",
+			func(time.Time) error {
+				_, err := remote.Put(ctx, "key", []byte("value"), ttl)
+				return err
+			},
+			func(time.Time) error {
+				_, err := remote.Update(ctx, "key", increment, ttl)
+				return err
+			},
+			func(time.Time) error { return remote.Counter("key").Add(ctx, 1, ttl) },
+			func(time.Time) error { return remote.Set("key").Add(ctx, "element", kvstore.TTLIfNone(time.Minute)) },
+			func(time.Time) error {
+				reply := httptest.NewRecorder()
+				handler.ServeHTTP(reply, httptest.NewRequest(http.MethodPut, "http://localhost/kv/key?ttl=1m", strings.NewReader("value")))
+				require.Less(t, reply.Code, http.StatusMultipleChoices, reply.Body.String())
+				return nil
+			})
+	})
+}
+
+// The member that coordinates a forwarded write may learn of a step before or after the sender.
+func TestSimForwardedTTLCountsFromAStepOfAllClocks(t *testing.T) {
+	for name, fastNode := range map[string]int{"sender first": 0, "sender last": 4} {
+		t.Run(name, func(t *testing.T) { forwardAfterSteps(t, fastNode) })
+	}
+}
+
+// forwardAfterSteps writes through node 0, which is no owner. Only fastNode is near all other nodes.
+func forwardAfterSteps(t *testing.T, fastNode int) {
+	o := concatenatingCluster(0)
+	o.Nodes = 5
+	o.Distance = func(a, b int) time.Duration {
+		if a == fastNode || b == fastNode {
+			return time.Millisecond
+		}
+		return 30 * time.Millisecond
+	}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		key := sim.KeyOwnedBy(db(c, 0), "n2", "n3", "n4")
+		putWith := func(expiry kvstore.PutOption) error {
+			_, err := db(c, 0).Put(ctx, key, []byte("value"), expiry)
+			return err
+		}
+		checkExpiryAfterSteps(t, c, key,
+			func(time.Time) error { return putWith(kvstore.TTL(time.Minute)) },
+			func(time.Time) error {
+				_, err := db(c, 0).Update(ctx, key, increment, kvstore.TTL(time.Minute))
+				return err
+			},
+			func(now time.Time) error { return putWith(kvstore.ExpiresAt(now.Add(time.Minute))) },
+			func(now time.Time) error {
+				for node := 1; node < o.Nodes; node++ {
+					db(c, node).Time() // The node notices the step, and compares the clocks.
+				}
+				time.Sleep(10 * time.Millisecond)
+				return putWith(kvstore.ExpiresAt(now.Add(time.Minute)))
+			})
+
+		// An absolute expiry that a step skips has passed. The first put spares the second a probe of the owner.
+		require.NoError(t, putWith(kvstore.TTL(time.Millisecond)))
+		expiry := db(c, 0).Time().Add(time.Minute)
+		stepAllClocks(c, 24*time.Hour)
+		require.NoError(t, putWith(kvstore.ExpiresAt(expiry)))
+		time.Sleep(10 * time.Second)
+		absent(t, db(c, 0), key)
+	})
+}
+
+// Two owners are so near each other that a prepare ends before most voters have reported their time.
+func TestSimTTLOfAQuickBallotCountsFromAStepOfAllClocks(t *testing.T) {
+	o := &kvtest.Options{Nodes: 5, Distance: func(a, b int) time.Duration {
+		if max(a, b) <= 1 {
+			return time.Millisecond
+		}
+		return 30 * time.Millisecond
+	}}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		warmUpBallots(t, c)
+		key := sim.KeyOwnedBy(db(c, 0), "n0", "n1")
+		ttl := kvstore.TTL(time.Minute)
+		checkExpiryAfterSteps(t, c, key,
+			func(time.Time) error { return db(c, 0).Counter(key).Add(ctx, 1, ttl) },
+			func(time.Time) error { return db(c, 0).Set(key).Add(ctx, "element", kvstore.TTLIfNone(time.Minute)) },
+			func(time.Time) error {
+				_, err := db(c, 0).Update(ctx, key, increment, ttl)
+				return err
+			})
+	})
+}
