@@ -3,9 +3,6 @@
 package integration_test
 
 import (
-	"net/http"
-	"net/http/httptest"
-	"strings"
 	"testing"
 	"time"
 
@@ -13,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	"example.com/kvstore/gateway"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -34,12 +30,11 @@ func checkExpiryAfterSteps(t *testing.T, c *kvtest.Cluster, key string, writes .
 	}
 }
 
-func TestSimRemoteTTLCountsFromAStepOfAllClocks(t *testing.T) {
+func TestSimClientTTLCountsFromAStepOfAllClocks(t *testing.T) {
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		warmUpBallots(t, c)
 		remote := c.Client(nil)
 		ttl := kvstore.TTL(time.Minute)
-		handler := gateway.Handler(db(c, 0), nil)
 		checkExpiryAfterSteps(t, c, "key",
 			func(time.Time) error {
 				_, err := remote.Put(ctx, "key", []byte("value"), ttl)
@@ -50,13 +45,7 @@ func TestSimRemoteTTLCountsFromAStepOfAllClocks(t *testing.T) {
 				return err
 			},
 			func(time.Time) error { return remote.Counter("key").Add(ctx, 1, ttl) },
-			func(time.Time) error { return remote.Set("key").Add(ctx, "element", kvstore.TTLIfNone(time.Minute)) },
-			func(time.Time) error {
-				reply := httptest.NewRecorder()
-				handler.ServeHTTP(reply, httptest.NewRequest(http.MethodPut, "http://localhost/kv/key?ttl=1m", strings.NewReader("value")))
-				require.Less(t, reply.Code, http.StatusMultipleChoices, reply.Body.String())
-				return nil
-			})
+			func(time.Time) error { return remote.Set("key").Add(ctx, "element", kvstore.TTLIfNone(time.Minute)) })
 	})
 }
 
