@@ -29,9 +29,10 @@ const (
 // TestSimDefaults checks that the calls on one key take effect in one order, whichever ways they come by.
 func TestSimDefaults(t *testing.T) {
 	met, seeds, seedsUntilLastMeeting := meetings{}, 0, 0
+	suspensions := 0
 	sim.ManySeeds(t, 20, func(t *testing.T, seed uint64) {
 		d := newDice(seed)
-		w := newWorld(d)
+		w := withSuspension(newWorld(d), seed)
 		sim.Run(t, seed, w.options(), func(c *kvtest.Cluster) {
 			s := &simulation{Cluster: c, world: w, dice: d}
 			s.run()
@@ -41,6 +42,9 @@ func TestSimDefaults(t *testing.T) {
 				met.add(&r.history)
 			}
 			seeds++
+			if w.suspension > 0 {
+				suspensions++
+			}
 			if len(met) > known {
 				seedsUntilLastMeeting = seeds
 			}
@@ -49,6 +53,7 @@ func TestSimDefaults(t *testing.T) {
 	const mostListed = 20
 	pairs, possible := met.missing()
 	t.Logf("%d seeds, %d calls; of their %d pairs, %d have never met", seeds, len(table), possible, len(pairs))
+	t.Logf("%d seeds have suspended a node", suspensions)
 	switch {
 	case len(pairs) == 0:
 		t.Logf("the last pair has met after %d seeds", seedsUntilLastMeeting)
@@ -77,6 +82,9 @@ func (s *simulation) run() {
 	for node := range s.nodes {
 		s.Skew(node, s.dice.upTo(2*s.skew)-s.skew)
 	}
+	if s.suspension > 0 {
+		s.setAllClocks(-s.suspension / 2)
+	}
 	s.Settle()
 	s.hosts = make([]atomic.Pointer[host], s.nodes)
 	for node := range s.hosts {
@@ -85,7 +93,7 @@ func (s *simulation) run() {
 	defer s.closeHosts()
 	s.client = s.Client(nil, 0)
 	for wave := range uint64(wavesPerSeed) {
-		s.playWave((s.Seed*wavesPerSeed + wave) * roundsPerWave)
+		s.playWave((s.Seed*wavesPerSeed+wave)*roundsPerWave, s.suspension > 0 && wave == suspendedWave)
 	}
 	if s.nodes == 3 && s.faults != nil {
 		s.playLostBallot()
@@ -98,7 +106,7 @@ func (s *simulation) run() {
 }
 
 // playWave plays the rounds from the n-th of all seeds on, and reads their keys when its faults have ended.
-func (s *simulation) playWave(n uint64) {
+func (s *simulation) playWave(n uint64, suspends bool) {
 	var wave []*round
 	for i := range uint64(roundsPerWave) {
 		for _, cast := range castsOf(n + i) {
@@ -107,6 +115,9 @@ func (s *simulation) playWave(n uint64) {
 	}
 	s.inEach(wave, (*round).prepare).Wait()
 	playing := s.inEach(wave, (*round).play)
+	if suspends {
+		s.suspend()
+	}
 	if s.faults != nil {
 		s.strike()
 	}

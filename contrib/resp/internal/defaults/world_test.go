@@ -14,9 +14,11 @@ type world struct {
 	delay, sync time.Duration // the maximum message delay and disk sync time
 	// pace is about the time of one write. Pauses and short TTLs are multiples of it.
 	pace   time.Duration
-	skew   time.Duration // the maximum clock error, within MaxClockOffset
+	skew   time.Duration // the maximum clock error; two clocks differ by at most MaxClockOffset
 	faults []fault       // the kinds of fault to inject; nil in half of the worlds
 	loss   float64
+	// suspension is for how long one node is suspended, or 0 if none is.
+	suspension time.Duration
 }
 
 func newWorld(d dice) world {
@@ -49,8 +51,8 @@ func (w world) options() *kvtest.Options {
 }
 
 func (w world) String() string {
-	return fmt.Sprintf("%d nodes, messages up to %v, syncs up to %v, clocks off by up to %v, loss %v, faults %v",
-		w.nodes, w.delay, w.sync, w.skew, w.loss, w.faults)
+	return fmt.Sprintf("%d nodes, messages up to %v, syncs up to %v, clocks off by up to %v, loss %v, faults %v, a suspension of %v",
+		w.nodes, w.delay, w.sync, w.skew, w.loss, w.faults, w.suspension)
 }
 
 // dice is a seeded random source. Each goroutine has its own.
