@@ -14,6 +14,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/cluster/fleet"
+	"example.com/kvstore/internal/inspect"
 	"example.com/kvstore/internal/inspect/limits"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm/vfs"
@@ -47,7 +48,8 @@ const (
 // To avoid taking all nodes out of service at once, Health ignores:
 //
 //   - Data that an existing member is receiving during rebalancing, which the old owners still serve.
-//   - Missed writes, if all other members have missed some too.
+//   - Missed writes, while fewer than half of the owners in its data centre have all writes, as after an overload.
+//     A node that was down or cut off ignores them only if all other owners there have missed some too.
 //   - Slow syncs of up to half of MaxRequest, if half of the other members are slow too.
 //   - A full volume and the writes missed because of it, if half of the other members reject writes too.
 //
@@ -89,11 +91,36 @@ func (db *DB) checkHealth(ctx context.Context) error {
 			// The caller has given up. Skip the remaining checks, which would wait for other members.
 			return ended
 		}
-		return cmp.Or(db.checkSyncLatency(p, run.Since(p.began), 0), p.checkMissedWrites(), db.checkServingState())
+		return cmp.Or(db.checkSyncLatency(p, run.Since(p.began), 0), db.checkMissedWrites(p), db.checkServingState())
 	}
-	// Check the local state again, because a peer may have sent this node a repair request during the probe. From
-	// then on this node tracks the writes that it missed, and the peer no longer reports them.
-	return cmp.Or(p.err, db.checkServingState())
+	// Check the local state again, because it may have changed during the probe.
+	return cmp.Or(p.err, db.checkMissedWrites(p), db.checkServingState())
+}
+
+// checkMissedWrites returns an error if this node has missed writes, and enough other owners can serve in its place.
+// Missed writes count only if the node has the disk space to catch up.
+func (db *DB) checkMissedWrites(p *healthProbe) error {
+	missed := p.missedWrites()
+	if missed.AreTolerated || db.store.Engine().Refuses() {
+		return nil
+	}
+	// Read the repair requests after the replies, because a peer no longer reports those that it has delivered.
+	v := db.cluster.View()
+	if n := v.Held.Intersect(db.repair.PartitionsBehindOwnDataCentre()).Len(); n > 0 {
+		return lacksDataError(v, n)
+	}
+	if missed.Holder != "" {
+		return notReadyf("this node has missed writes, which %s has yet to hand over", missed.Holder)
+	}
+	return nil
+}
+
+func lacksDataError(v *cluster.View, partitions int) error {
+	if v.Alone() {
+		return notReadyf("this node lacks data of %d partitions, and is the only member; the status has advice", partitions)
+	}
+	return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice",
+		partitions)
 }
 
 func notReadyf(format string, a ...any) error {
@@ -106,7 +133,6 @@ func notReadyf(format string, a ...any) error {
 // reads, and the deletes that free space.
 func (db *DB) checkServingState() error {
 	v, err := db.cluster.ViewIfReady()
-	refuses := db.store.Engine().Refuses()
 	switch {
 	case err != nil:
 		return err
@@ -118,7 +144,7 @@ func (db *DB) checkServingState() error {
 		return notReadyf("this node is joining, and has not got its data yet")
 	case db.cluster.IsConfinedToOwnDataCentre() && !db.opts.usesLocalConsistency():
 		return db.cluster.NotReadyError()
-	case refuses && !db.currentHealthProbe().othersRefuseWrites():
+	case db.store.Engine().Refuses() && !db.currentHealthProbe().othersRefuseWrites():
 		return notReadyf("this node takes no writes: its volume is full or has failed")
 	}
 	standby := v.Standing(int(v.Self)).Standby
@@ -127,17 +153,8 @@ func (db *DB) checkServingState() error {
 			return err
 		}
 	}
-	lacking := db.store.Damage.IncompletePartitions()
-	if !refuses {
-		// Missed writes make the node unhealthy too, but only if it has the disk space to catch up.
-		lacking = db.repair.PartitionsBehindOwnDataCentre().Union(lacking)
-	}
-	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
-		if v.Alone() {
-			return notReadyf("this node lacks data of %d partitions, and is the only member; the status has advice", n)
-		}
-		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice",
-			n)
+	if n := v.Held.Intersect(db.store.Damage.IncompletePartitions()).Len(); n > 0 && !standby {
+		return lacksDataError(v, n)
 	}
 	return cmp.Or(checkOwnersReachable(v, db.opts.Read), checkOwnersReachable(v, db.opts.Write))
 }
@@ -243,7 +260,7 @@ func (db *DB) currentHealthProbe() *healthProbe {
 	if last := db.probes.latest; last != nil {
 		p.previousSyncDuration = last.syncDuration
 	}
-	p.peerReports = db.requestPeerHealth(p.began.Add(probePeersTimeout))
+	p.peerReports = db.requestPeerHealth(p.began)
 	db.probes.latest = p
 	db.life.Go(func() {
 		defer close(p.done)
@@ -254,7 +271,7 @@ func (db *DB) currentHealthProbe() *healthProbe {
 		} else {
 			p.err = db.checkSyncLatency(p, p.syncDuration, 1)
 		}
-		p.err = cmp.Or(p.err, p.checkMissedWrites())
+		p.missedWrites() // The probe ends once the members have replied.
 		p.ended = run.Now()
 	})
 	return p
@@ -263,39 +280,40 @@ func (db *DB) currentHealthProbe() *healthProbe {
 // peerReports gives access to the other members' replies to a health probe. Its functions block until the replies
 // arrive.
 type peerReports struct {
-	// checkMissedWrites returns an error if another member holds writes that this node has missed. It returns nil
-	// while this node's disk accepts no writes.
-	checkMissedWrites func() error
+	missedWrites func() inspect.MissedWrites
 	// othersRefuseWrites reports whether at least half of the other members reject writes.
 	othersRefuseWrites func() bool
 }
 
 // requestPeerHealth asks the other members for their state. Standbys skip the query, because they store no data
 // and may be numerous.
-func (db *DB) requestPeerHealth(deadline time.Time) peerReports {
+func (db *DB) requestPeerHealth(now time.Time) peerReports {
 	v := db.cluster.View()
 	if v.Self >= 0 && v.Standing(int(v.Self)).Standby {
-		return peerReports{checkMissedWrites: func() error { return nil }, othersRefuseWrites: func() bool { return false }}
+		return peerReports{
+			missedWrites:       func() inspect.MissedWrites { return inspect.MissedWrites{AreTolerated: true} },
+			othersRefuseWrites: func() bool { return false },
+		}
 	}
-	wait := db.cluster.AskAll(v, replica.OpCondition, []byte{'*'}, nil, deadline)
-	var all []cluster.Answer
-	answered := make(chan struct{}) // closed once the replies have been collected
+	wait := db.cluster.AskAll(v, replica.OpCondition, []byte(inspect.ReadinessRequest), nil, now.Add(probePeersTimeout))
+	var answers []cluster.Answer
+	var missed inspect.MissedWrites
+	answered := make(chan struct{}) // closed once answers and missed are set
 	db.life.Go(func() {
 		defer close(answered)
-		all = wait(db.life.Context())
+		answers = wait(db.life.Context())
+		missed = db.inspect.FindMissedWrites(v, answers, now)
 	})
-	answers := func() []cluster.Answer {
-		<-answered
-		return all
+	return peerReports{
+		missedWrites: func() inspect.MissedWrites {
+			<-answered
+			return missed
+		},
+		othersRefuseWrites: func() bool {
+			<-answered
+			return db.inspect.DoHalfOfPeersRefuseWrites(v, answers)
+		},
 	}
-	missed := func() error {
-		keeper := db.inspect.FindPeerWithWritesForThisNode(v, answers())
-		if keeper == "" || db.store.Engine().Refuses() {
-			return nil
-		}
-		return notReadyf("this node has missed writes, which %s has yet to hand over", keeper)
-	}
-	return peerReports{checkMissedWrites: missed, othersRefuseWrites: func() bool { return db.inspect.DoHalfOfPeersRefuseWrites(v, answers()) }}
 }
 
 // checkSyncLatency returns an error if the probe's write has taken too long to sync. The argument ownSyncs is the

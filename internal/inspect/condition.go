@@ -3,7 +3,6 @@ package inspect
 import (
 	"context"
 	"encoding/binary"
-	"slices"
 	"time"
 
 	"example.com/kvstore/internal/base/condition"
@@ -103,6 +102,9 @@ func (in *Inspector) encodeStatusReply(v *cluster.View, key []byte) []byte {
 		if b.Hints > 0 || b.Partitions > 0 {
 			p.Kept = append(p.Kept, replica.Kept{Target: uid, Hints: uint32(b.Hints), Partitions: uint32(b.Partitions)})
 		}
+	}
+	if string(key) == ReadinessRequest && p.Needed != nil {
+		p.Needed = ring.Set(p.Needed).Intersect(in.repair.PartitionsBehindOwnDataCentre())
 	}
 	if string(key) == grantsChecksumRequest {
 		return appendAccessGrantsChecksum(p.Append(nil), in.grants())
@@ -343,41 +345,4 @@ func (in *Inspector) DoHalfOfPeersRefuseWrites(v *cluster.View, answers []cluste
 		}
 	}
 	return refusing > 0 && 2*refusing >= others
-}
-
-// FindPeerWithWritesForThisNode returns the ID of a member that holds undelivered hints or repair requests for this
-// node, or "". If there is such a member, this node has missed writes and reports itself as unhealthy.
-//
-// Two exceptions keep all nodes from becoming unhealthy at the same time:
-//   - The result is "" if every responding member has missed writes too, as happens under overload or packet loss.
-//   - Members in other data centres are ignored, because during a WAN outage they hold writes for every local node.
-func (in *Inspector) FindPeerWithWritesForThisNode(v *cluster.View, answers []cluster.Answer) (memberID string) {
-	// If member A holds undelivered writes for member B, holders maps B's UID to A's ID.
-	holders := map[uint64]string{}
-	for target, kept := range in.hints.Backlogs() {
-		if kept.Hints > 0 || kept.Partitions > 0 {
-			// Record that the target has missed writes. The holder is this node, whose ID is never returned and can
-			// be left empty.
-			holders[v.Successor(target)] = ""
-		}
-	}
-	var others []uint64 // members that store data and have replied
-	for i, a := range answers {
-		if !v.Nodes[i].Near {
-			continue
-		}
-		// A member that fails to reply is assumed to hold no writes for this node.
-		reply, err := cluster.DecodeAnswer(a, replica.DecodeConditionReply)
-		if err == nil && v.Members[i].Weight > 0 {
-			others = append(others, v.Nodes[i].UID)
-		}
-		for _, kept := range reply.Kept {
-			holders[v.Successor(kept.Target)] = v.Nodes[i].ID
-		}
-	}
-	complete := func(uid uint64) bool { _, missed := holders[uid]; return !missed }
-	if v.Self < 0 || (len(others) > 0 && !slices.ContainsFunc(others, complete)) {
-		return ""
-	}
-	return holders[v.Nodes[v.Self].UID]
 }

@@ -2,6 +2,7 @@
 //
 //	key counts and service addresses                        inspect.go
 //	missing data, and whether a member is safe to stop      condition.go
+//	whether missed writes make this node unhealthy          missed.go, absence.go
 //	one key's tombstone GC horizons and undelivered hints   explain.go
 //	the load on each member                                 load.go
 //	hot keys, slow calls and each member's storage usage    reports.go

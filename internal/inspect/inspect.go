@@ -35,6 +35,7 @@ type Inspector struct {
 	problems  atomic.Pointer[ProblemSources] // nil while the node is opening
 	pastGrace atomic.Pointer[[]condition.Condition]
 	history   history
+	absence   absenceTracker
 	// certificateProblem is nil unless a certificate is due for renewal.
 	certificateProblem atomic.Pointer[condition.Condition]
 }
@@ -45,6 +46,8 @@ func New(
 ) *Inspector {
 	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, grants: grants, started: run.Now()}
 	in.usageReaders = run.NewSemaphore(maxUsageReaders)
+	in.absence.mu.wasAway = st.Self.Starts > 1
+	in.absence.mu.lastAbsent = in.started
 	cl.HandleLongRunning(opReports, in.serveReport)
 	cl.HandleBroadcast(replica.OpCondition, in.encodeStatusReply)
 	cl.HandleBroadcast(replica.OpExplain, in.encodeKeyReport)

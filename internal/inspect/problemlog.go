@@ -56,7 +56,7 @@ func (in *Inspector) logProblems(sources ProblemSources) {
 	var polled, confirmed []condition.Condition
 	polledAt := run.Now()
 	outage := outageTracker{poll: sources.Polled}
-	for in.life.SleepUnlessStopped(in.nextStatusCheckDelay()) {
+	for in.sleepAndTrackAbsence(in.nextStatusCheckDelay()) {
 		in.gauges.Failures.Advance(run.Now())
 		if v := in.cluster.View(); v != nil {
 			in.observeMembers(v, sources.GossipInterval)

@@ -184,8 +184,11 @@ func (r *Repair) hasHintsInTransit(peerUID uint64) bool {
 	return r.hints.Backlogs()[peerUID].Hints > 0 || r.isReceivingHints()
 }
 
-func (r *Repair) isReceivingHints() bool {
-	return run.Since(time.Unix(0, r.lastHint.Load())) < hintQuietPeriod
+func (r *Repair) isReceivingHints() bool { return r.TimeSinceLastHint() < hintQuietPeriod }
+
+// TimeSinceLastHint returns how long ago hints last arrived. It is negative while their sender has been told to pause.
+func (r *Repair) TimeSinceLastHint() time.Duration {
+	return run.Since(time.Unix(0, r.lastHint.Load()))
 }
 
 const (
