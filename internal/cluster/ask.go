@@ -173,7 +173,7 @@ func (c *Cluster) AskNodes(
 	for i := range nodes {
 		if n := &nodes[i]; n.Local() {
 			asked[i] = own
-		} else if n.Up() {
+		} else if n.Up() && !c.closing.isClosing(n) {
 			q := replica.Request{To: n.UID, Epoch: v.Number, Stamp: c.store.Clock.TimestampForMessage(), Key: key}
 			answer := make(chan Answer, 1)
 			sent := run.Now()

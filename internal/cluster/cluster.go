@@ -86,6 +86,7 @@ type Cluster struct {
 	members  *membership
 	clocks   clockMonitor
 	relays   relayedWriteReceiver
+	closing  closingPeers
 
 	view atomic.Pointer[View]
 	// started is set by Start. Requests can arrive earlier, as soon as the listener is open.
@@ -176,7 +177,7 @@ func (c *Cluster) openTransport() (err error) {
 		Arrived:      m.maybeReportInboundConn,
 		Incognito:    m.shouldHideClusterID,
 		NameOf:       func(addr string) string { return m.seeds.tlsServerNameFor(addr, c.cfg.Policy.Owners > 0) },
-		VerifyPeer:   c.refuseWrongMember,
+		VerifyPeer:   c.verifyPeer,
 		Pings:        true,
 		Compress:     c.cfg.shouldCompress,
 		Limits: transport.Limits{

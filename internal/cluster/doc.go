@@ -16,6 +16,7 @@
 //	predecessor      checking before a restore that the old cluster has stopped  predecessor.go
 //	duplicates       two processes that claim to be one member                   duplicate.go
 //	stale names      redialing an address that has led to the wrong node         wrongnode.go
+//	closing peers    not polling a member that has said that it is closing       closing.go
 //	ErrAbandoned     starting over when all nodes with data have stopped         rejoin.go
 //	clocks           detecting a wrong wall clock                                clocks.go, clockquery.go, clockstep.go
 //	watermark        sharing which TTLs have expired, despite clock skew         watermark.go

@@ -271,6 +271,9 @@ func (m *membership) publishView() {
 	if old != nil {
 		v.inheritTrafficCounters(old)
 	}
+	if newEpoch {
+		m.cluster.closing.setMembers(v)
+	}
 	m.cluster.view.Store(v)
 	if old != nil {
 		close(old.replaced)
