@@ -263,7 +263,7 @@ func (db *DB) Close() error {
 func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error {
 	db.waitAndLogIfSlow("calls of clients", db.clients.Drain)
 	if db.life.Calls.RefuseNewCalls() {
-		db.inspect.AnnounceClose()
+		awaitNoticeReplies := db.inspect.AnnounceClose()
 		if drainTimeout > 0 {
 			_, _ = run.Wait(db.life.Context(), run.Now().Add(drainTimeout), db.life.Calls.Drained)
 		}
@@ -271,6 +271,7 @@ func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error
 		db.cluster.AnnounceClose()
 		db.life.Closing.Store(true)
 		db.waitAndLogIfSlow("calls that are running", func() { <-db.life.Calls.Drained })
+		awaitNoticeReplies()
 		db.closed <- db.closeComponents(lastUpload)
 	}
 	err := <-db.closed

@@ -200,16 +200,20 @@ func (h *history) observeProblems(now time.Time, selfID string, current []condit
 // closingNoticeTimeout limits the wait for the members to confirm a notice, which closing the connection could discard.
 const closingNoticeTimeout = 100 * time.Millisecond
 
-// AnnounceClose tells the reachable members that this node is about to close.
-func (in *Inspector) AnnounceClose() {
+// AnnounceClose tells the reachable members that this node is about to close. It does not block. The caller must call
+// awaitReplies before it closes the connections.
+func (in *Inspector) AnnounceClose() (awaitReplies func()) {
 	v := in.cluster.View()
 	if v == nil || v.Self < 0 {
-		return
+		return func() {}
 	}
-	awaitReplies := in.cluster.AskAll(v, replica.OpService, []byte(closingServicePrefix+in.store.Self.ID), nil, run.Now().Add(serviceTimeout))
-	ctx, cancel := context.WithTimeout(in.life.Context(), closingNoticeTimeout)
-	defer cancel()
-	awaitReplies(ctx)
+	sent := run.Now()
+	wait := in.cluster.AskAll(v, replica.OpService, []byte(closingServicePrefix+in.store.Self.ID), nil, sent.Add(serviceTimeout))
+	return func() {
+		ctx, cancel := context.WithTimeout(in.life.Context(), closingNoticeTimeout-run.Since(sent))
+		defer cancel()
+		wait(ctx)
+	}
 }
 
 // noteClosing records that a member has said that it is about to close.

@@ -21,7 +21,7 @@ import (
 // TestSimClosingAwaitsNoEpoch: an owner hands over between the two phases of a ballot, whose distant proposer has said
 // goodbye. Nobody tells that node the new epoch, so its call must not wait for it.
 func TestSimClosingAwaitsNoEpoch(t *testing.T) {
-	const way, distant = 400 * time.Millisecond, 4
+	const way, distant = 200 * time.Millisecond, 4
 	o := &kvtest.Options{Nodes: 3, Spares: 2, Configure: func(_ int, o *kvstore.Options) { o.Owners = 3 }}
 	o.Distance = func(from, to int) time.Duration {
 		if from == distant || to == distant {
@@ -37,8 +37,7 @@ func TestSimClosingAwaitsNoEpoch(t *testing.T) {
 		}
 		closing, owner := db(c, distant), db(c, 0)
 		time.AfterFunc(time.Millisecond, func() { assert.NoError(t, closing.Close()) })
-		// The goodbye follows the notice of the stop, whose replies Close awaits for 100 ms.
-		time.AfterFunc(way+way/2, func() { assert.NoError(t, owner.Shutdown(ctx)) })
+		time.AfterFunc(way+way/4, func() { assert.NoError(t, owner.Shutdown(ctx)) })
 		began := c.Now()
 		_, err := closing.Put(ctx, "key", []byte("value"), kvstore.Strong)
 		require.ErrorContains(t, err, kvstore.ErrClosed.Error())
