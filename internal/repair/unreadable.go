@@ -18,7 +18,8 @@ import (
 // unreadable-kept). An ordinary recovery follows, and finds little to copy.
 //
 // An owner supplies nothing while it has an unreadable table in the same range. The last owner whose table has failed
-// thus keeps it, even if the errors come and go.
+// thus keeps it, even if the errors come and go. Nobody can supply a write that this node has yet to hand off, so a table
+// that may hold its last copy is kept too.
 
 const (
 	// badSectorDelay is how long a table must have failed before it is replaced. It lets short outages pass.
@@ -31,13 +32,19 @@ const (
 	maxReplacementPause = 2 * time.Minute
 )
 
-var errNoOtherOwner = errors.New("no other node has their data")
+var (
+	errNoOtherOwner     = errors.New("no other node has their data")
+	errUndeliveredHints = errors.New("they may hold the last copy of writes whose hints are not delivered yet")
+)
 
 // isDueForReplacement reports whether a table that has been unreadable for the given time should be replaced. failing
-// is the number of unreadable tables. A table without replicated data waits long too, since no supplier can show that
-// the failure is local.
-func isDueForReplacement(failingFor time.Duration, failing int, hasReplicatedData bool) bool {
-	if failing > maxBadTables || !hasReplicatedData {
+// is the number of unreadable tables. No supplier can show that the failure of a table without replicated data is local,
+// so such a table waits long too, and until no table with replicated data fails.
+func isDueForReplacement(failingFor time.Duration, failing int, hasReplicatedData, anyHasReplicatedData bool) bool {
+	switch {
+	case !hasReplicatedData && anyHasReplicatedData:
+		return false
+	case !hasReplicatedData, failing > maxBadTables:
 		return failingFor >= outageDelay
 	}
 	return failingFor >= badSectorDelay
@@ -74,12 +81,14 @@ func (r *Repair) replaceUnreadableTables() (err error) {
 		return nil
 	}
 	disk := &r.store.Disk
+	hasReplicatedData := func(t store.UnreadableTable) bool { return disk.OwnedPartitionsIn(t).Len() > 0 }
 	var supplied []store.UnreadableTable
 	for _, table := range disk.Report().Unreadable {
 		// Look again for each table, because the volume may have come back while the previous one was fetched.
 		failing := disk.Report().Unreadable
 		stillFails := slices.ContainsFunc(failing, func(t store.UnreadableTable) bool { return t.Number == table.Number })
-		if !stillFails || !isDueForReplacement(table.FailingFor, len(failing), disk.OwnedPartitionsIn(table).Len() > 0) {
+		isDue := isDueForReplacement(table.FailingFor, len(failing), hasReplicatedData(table), slices.ContainsFunc(failing, hasReplicatedData))
+		if !stillFails || !isDue {
 			continue
 		}
 		if failed := r.fetchDataOfTable(v, table); failed != nil {
@@ -101,6 +110,9 @@ func (r *Repair) replaceUnreadableTables() (err error) {
 func (r *Repair) fetchDataOfTable(v *cluster.View, table store.UnreadableTable) error {
 	if len(v.Nodes) == 1 || !v.Ring.Replicated() {
 		return errNoOtherOwner
+	}
+	if v.Sloppy && store.MayHoldHints(table) && r.hints.HasUndeliveredSloppyHints(r.requestDeadline()) {
+		return errUndeliveredHints
 	}
 	partitions := r.store.Disk.OwnedPartitionsIn(table)
 	for _, g := range v.Groups() {
@@ -129,10 +141,14 @@ func (r *Repair) fetchFromEnoughOwners(v *cluster.View, g cluster.Group, maxStam
 	if !hasRecoveryQuorum(v, g.Owners, live) {
 		return fmt.Errorf("another owner is %w", errs.Down)
 	}
-	oneIsEnough := len(live) == len(others)
+	isBelowHorizon := true
 	for p := range g.Partitions.All() {
-		oneIsEnough = oneIsEnough && maxStamp <= r.store.Horizons.ForPartition(p).Recorded
+		isBelowHorizon = isBelowHorizon && maxStamp <= r.store.Horizons.ForPartition(p).Recorded
 	}
+	if !isBelowHorizon && r.hints.MayAllLackWrite(others) {
+		return errUndeliveredHints
+	}
+	oneIsEnough := isBelowHorizon && len(live) == len(others)
 	var suppliers []uint64
 	var failed error
 	for _, uid := range live {

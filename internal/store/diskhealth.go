@@ -31,6 +31,9 @@ type diskWatch interface {
 // An UnreadableTable is a live table that has had an I/O error, and has not been read successfully since.
 type UnreadableTable = diskhealth.Table
 
+// MayHoldHints reports whether the table's tokens overlap those of the outbox.
+func MayHoldHints(t UnreadableTable) bool { return t.Hi > LastToken && t.Lo < lsm.SystemToken }
+
 // watch must be called as soon as the engine is open.
 func (d *DiskHealth) watch(s *Store) {
 	d.store = s

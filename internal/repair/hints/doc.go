@@ -10,6 +10,7 @@
 //	writing hints and dirty marks to disk   save.go
 //	sending them to their owners            deliver.go; replica.Handoff decides when and how fast
 //	sloppy-quorum hints                     sloppy.go
+//	writes that no other node may have      lastcopy.go
 //
 // Rules:
 //   - A hint is deleted only when its owner has the record on disk or has permanently rejected it

@@ -51,6 +51,9 @@ type Hints struct {
 	pending atomic.Pointer[map[uint64]Backlog]
 	// backlogTimer tracks how long this node has continuously had something to deliver.
 	backlogTimer pace.BacklogTimer
+	// hasSingleCopyWrite is set if a stored hint may be for a write that only one owner has confirmed. It is presumed
+	// after Open, and stays set until the backlog is empty.
+	hasSingleCopyWrite atomic.Bool
 
 	// yielder lets other goroutines run after every yieldEvery hints.
 	yielder run.AdaptiveYielder
@@ -139,6 +142,7 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, maxBytesPer
 			h.handoff.Marked(mark.Target, 1)
 		}
 	}
+	h.hasSingleCopyWrite.Store(true)
 	h.updateBacklogSnapshot()
 	cl.Handle(replica.OpHint, h.serveStoreHintRequest)
 	return h, nil
@@ -414,4 +418,7 @@ func (h *Hints) updateBacklogSnapshot() {
 	}
 	h.pending.Store(&all)
 	h.backlogTimer.Update(run.Now(), len(all) > 0)
+	if len(all) == 0 {
+		h.hasSingleCopyWrite.Store(false)
+	}
 }

@@ -55,6 +55,7 @@ func (h *Hints) saveHints(writes []*missedWrite, marks map[replica.Mark]bool) {
 		if i%yieldEvery == 0 {
 			h.yielder.Yield()
 		}
+		h.noteIfSingleCopy(place, w)
 		for _, uid := range w.owners {
 			if uid == h.store.Self.UID {
 				// This node is itself the owner that missed the write, so its disk has rejected the write. Store no
