@@ -150,10 +150,10 @@ func (f *tableFile) noteReadError(err error) error {
 }
 
 // isAbsentFromListing reports whether f's directory is there, but f is not. A file also seems to be missing while its
-// volume is not mounted.
+// volume is not mounted, and the mount point is then empty.
 func (f *tableFile) isAbsentFromListing() bool {
 	names, err := f.t.o.FS.List(path.Dir(f.name()))
-	return err == nil && !f.t.files.away.Load() && !slices.Contains(names, path.Base(f.name()))
+	return err == nil && len(names) > 0 && !f.t.files.away.Load() && !slices.Contains(names, path.Base(f.name()))
 }
 
 // checkColdVolume returns an error if f is a cold table and the whole cold directory is unreadable.

@@ -139,3 +139,45 @@ func TestScrubReportsOneFailedOpen(t *testing.T) {
 		require.Equal(t, 1, strings.Count(err.Error(), "opening a table"))
 	})
 }
+
+// emptyMountPoint shows empty directories while its volume is not mounted.
+type emptyMountPoint struct {
+	vfs.FS
+	isUnmounted *atomic.Bool
+}
+
+func (m emptyMountPoint) List(dir string) ([]string, error) {
+	if m.isUnmounted.Load() {
+		return nil, nil
+	}
+	return m.FS.List(dir)
+}
+
+// TestEmptyMountPointLosesNoTable: reads meet the empty directory before the periodic check of the files does.
+func TestEmptyMountPointLosesNoTable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk, c := damagedDisk(t, 60)
+		var isUnmounted atomic.Bool
+		o := isolating(emptyMountPoint{isUnmounted: &isUnmounted, FS: vfs.Faulty(disk, func(op vfs.Op) error {
+			if isUnmounted.Load() && op.Kind == vfs.OpOpen {
+				return fs.ErrNotExist
+			}
+			return nil
+		})})
+		o.CacheBytes = -1
+		o.MaxOpenFiles = 1
+		o.pick = neverPick
+		tree := open(t, o)
+		synctest.Wait()
+		isUnmounted.Store(true)
+		for k := range c {
+			_, _, err := tree.Get([]byte(k))
+			require.NotErrorIs(t, err, ErrCorrupt)
+		}
+		require.NotEmpty(t, tree.unreadable.list())
+		time.Sleep(time.Second)
+		isUnmounted.Store(false)
+		c.whole(t, "mounted again", tree)
+		require.NoError(t, tree.Close())
+	})
+}
