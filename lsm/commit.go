@@ -137,6 +137,7 @@ func (t *Tree) commitWithSync() (committed bool) {
 		t.applyDurableEntriesToMemtable(g, matchAllEntries)
 	case t.isTemporaryShortage(err):
 		// The WAL is intact, so only this commit group fails and its writers may retry.
+		noteRefusedCommit(t, err)
 	default:
 		err = t.failCommitGroup(err, attempted)
 	}

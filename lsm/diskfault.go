@@ -3,6 +3,7 @@ package lsm
 import (
 	"errors"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -44,7 +45,9 @@ func newDiskFaultError(cause error) *diskFaultError {
 }
 
 func (e *diskFaultError) Error() string {
-	return "lsm: writes resume by themselves once the disk works again: " + e.cause.Error()
+	// A compaction joins the errors of its inputs, one on each line.
+	first, _, _ := strings.Cut(e.cause.Error(), "\n")
+	return "lsm: writes resume by themselves once the disk works again: " + first
 }
 
 func (e *diskFaultError) Unwrap() []error { return []error{ErrReadOnly, e.cause} }
@@ -62,18 +65,23 @@ type faultLog struct {
 
 // record notes that op has failed with err and will be retried.
 func (l *faultLog) record(log *slog.Logger, op string, err error) {
+	if l.remember(err) {
+		log.Warn("lsm: a "+op+" failed with a disk error and will be retried; check the volume", "error", err)
+	}
+}
+
+// remember makes err the latest error, and reports whether to warn of it.
+func (l *faultLog) remember(err error) (isWarningDue bool) {
 	now := systemNow()
 	l.mu.Lock()
+	defer l.mu.Unlock()
 	due := l.err == nil || now.Sub(l.warnedAt) >= faultWarningInterval
 	l.err = err
 	l.at = now
 	if due {
 		l.warnedAt = now
 	}
-	l.mu.Unlock()
-	if due {
-		log.Warn("lsm: a "+op+" failed with a disk error and will be retried; check the volume", "error", err)
-	}
+	return due
 }
 
 // current returns the latest error if it is so recent that the retries are probably still failing.
@@ -84,6 +92,14 @@ func (l *faultLog) current() error {
 		return nil
 	}
 	return l.err
+}
+
+// noteRefusedCommit reports a shortage that the volume's free space does not show, such as that of a quota or of
+// descriptors. The writers get the error too, but a node hides it by forwarding their writes.
+func noteRefusedCommit(t *Tree, err error) {
+	if vfs.Lacking(err) && !t.Refuses() && t.shortages.remember(err) {
+		t.o.Logger.Warn("lsm: writes are refused for lack of a resource, and resume by themselves once it is available", "error", err)
+	}
 }
 
 // pauseWritesOnDiskFault refuses new writes under SyncAlways for as long as commits end with a temporary disk error.

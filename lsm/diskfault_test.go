@@ -3,6 +3,7 @@ package lsm
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -154,4 +155,30 @@ func TestIsDiskFault(t *testing.T) {
 	} {
 		require.Equal(t, c.want, isDiskFault(c.err), "%v", c.err)
 	}
+}
+
+// TestQuotaIsLogged: the volume shows free space, so only the log can tell an operator why writes are refused.
+func TestQuotaIsLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isExceeded atomic.Bool
+		o := small(vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
+			if isExceeded.Load() && op.Kind == vfs.OpWrite {
+				return syscall.EDQUOT
+			}
+			return nil
+		}))
+		var log strings.Builder
+		o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		tree := open(t, o)
+		fill(t, tree, 0, 1)
+		synctest.Wait()
+		isExceeded.Store(true)
+		for range 10 {
+			require.ErrorIs(t, tree.Put([]byte("k"), []byte("v")), ErrNoSpace)
+		}
+		isExceeded.Store(false)
+		require.NoError(t, tree.Close())
+		require.Equal(t, 1, strings.Count(log.String(), "writes are refused"), log.String())
+		require.Contains(t, log.String(), syscall.EDQUOT.Error())
+	})
 }

@@ -23,6 +23,7 @@ func (w diskWatch) Report() diskhealth.Report {
 		Unreadable: w.t.unreadable.list(),
 		Failure:    w.t.failure(),
 		Retrying:   w.t.faults.current(),
+		Shortage:   w.t.shortages.current(),
 	}
 	if loss := w.t.files.lastLoss.Load(); loss != nil {
 		r.LostFile = loss.err

@@ -22,7 +22,7 @@ var (
 	// If a table could not be read or written, or a file could not be created, writes resume once the disk works
 	// again. After any other failure, such as one of the write-ahead log or the manifest, fix the disk and reopen
 	// the tree. The message says which case applies.
-	ErrReadOnly = errors.New("lsm: no more writes after a failure; reopen the tree once the disk is well")
+	ErrReadOnly = errors.New("lsm: read-only after a disk error")
 	// ErrUncertain means that the write-ahead log failed during this write, so the next Open may or may not find
 	// it. The error then also matches ErrReadOnly.
 	//

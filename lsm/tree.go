@@ -109,6 +109,7 @@ type Tree struct {
 	commitRetry  *time.Timer           // wakes logLoop while logBlocked is set under SyncAlways
 	lastShortage atomic.Pointer[error] // the latest temporary error, such as a lack of space
 	faults       faultLog
+	shortages    faultLog // see noteRefusedCommit
 	stats        stats
 	ghost        invariantState
 
@@ -185,10 +186,16 @@ func (t *Tree) fail(cause error) error {
 	return err
 }
 
-// A readOnlyError is an ErrReadOnly with its cause.
+// A readOnlyError is an ErrReadOnly that lasts until the tree is reopened.
 type readOnlyError struct{ cause error }
 
-func (f *readOnlyError) Error() string   { return ErrReadOnly.Error() + ": " + f.cause.Error() }
+func (f *readOnlyError) Error() string {
+	return "lsm: no more writes after a failure; check the disk, then restart or reopen the store: " + f.cause.Error()
+}
+
+// FinalCause returns the failure without the advice, for callers that give their own.
+func (f *readOnlyError) FinalCause() error { return f.cause }
+
 func (f *readOnlyError) Unwrap() []error { return []error{ErrReadOnly, permanentError{f.cause}} }
 
 // Close writes and syncs all submitted batches, and flushes the memtable if that is cheap. It stops background

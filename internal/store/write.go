@@ -552,7 +552,11 @@ func (s *Store) recordIfNoSpaceError(err error) {
 // show this, for example if inodes or a quota ran out, or if the files that did not fit were deleted again.
 func (s *Store) RecentlyRanOutOfSpace() bool {
 	at := s.noSpaceAt.Load()
-	return at != nil && run.Since(*at) < noSpaceWindow
+	if at != nil && run.Since(*at) < noSpaceWindow {
+		return true
+	}
+	// Once the clock cannot save its upper bound, no client write gets as far as the disk.
+	return errors.Is(s.Disk.Report().Shortage, lsm.ErrNoSpace)
 }
 
 // FinishWithStatus completes a write that ApplyWrite has not handled, giving all its records the same status.

@@ -31,6 +31,8 @@ type Report struct {
 	Failure error
 	// Retrying is the disk error of an operation that is being retried, or nil.
 	Retrying error
+	// Shortage is the error of a write that was recently refused although the volume shows free space, or nil.
+	Shortage error
 	// LostFile describes the log segment or manifest that was last found deleted or truncated, or is nil. LostFileAge
 	// is the time since then.
 	LostFile    error

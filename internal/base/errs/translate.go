@@ -112,11 +112,12 @@ func FromEngine(err error) error {
 	return err
 }
 
-// RootCause returns the text that follows the storage engine's ErrReadOnly in err: what has failed, and the system's
-// error. Unlike err itself, it says nothing about the outcome of a write.
+// RootCause returns why the storage engine has stopped writing: what has failed, and the system's error. Unlike err
+// itself, it says nothing about the outcome of a write.
 func RootCause(err error) string {
-	if _, cause, ok := strings.Cut(err.Error(), lsm.ErrReadOnly.Error()+": "); ok {
-		return cause
+	var failure interface{ FinalCause() error }
+	if errors.As(err, &failure) {
+		return failure.FinalCause().Error()
 	}
 	return err.Error()
 }
