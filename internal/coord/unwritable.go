@@ -56,15 +56,13 @@ func (c *Coordinator) newPlainTimestamp(ctx context.Context, w *Write, deadline 
 		w.mustStay = true
 		return stamp, nil
 	}
-	if !isDiskError(err) || len(c.cluster.View().Nodes) == 1 {
+	if !errs.IsRefusedByDisk(err) || len(c.cluster.View().Nodes) == 1 {
 		return 0, err
 	}
 	// Make the clock keep trying the disk, so that gossip reports its state even if no other write arrives.
 	c.store.Clock.RecordWriteActivity()
 	return 0, &ownDiskError{err, deadline}
 }
-
-func isDiskError(err error) bool { return errs.IsAny(err, errs.NoSpace, errs.ReadOnly) }
 
 // forwardOnDiskError has another member coordinate a write that this node's disk has prevented.
 func (c *Coordinator) forwardOnDiskError(ctx context.Context, original *Write, own *ownDiskError) (vclock.Version, error) {
@@ -90,7 +88,7 @@ func (c *Coordinator) forwardOnDiskError(ctx context.Context, original *Write, o
 	}
 	// A QuorumFailure tells a client that other nodes would fail too, unless the kind says that their trouble passes.
 	f.Kind = own.error
-	if shared := f.commonReplicaError(); shared != nil && !isDiskError(shared) {
+	if shared := f.commonReplicaError(); shared != nil && !errs.IsRefusedByDisk(shared) {
 		f.Kind = fmt.Errorf("%w; at the other members: %w", own.error, shared)
 	}
 	return vclock.Version{}, &f

@@ -77,6 +77,9 @@ func IsAny(err error, targets ...error) bool {
 	return slices.ContainsFunc(targets, func(t error) bool { return errors.Is(err, t) })
 }
 
+// IsRefusedByDisk reports whether err means that a disk is full or has failed, or that no file can be opened on it.
+func IsRefusedByDisk(err error) bool { return IsAny(err, NoSpace, ReadOnly, lsm.ErrExhausted) }
+
 // IsDefinitelyNotApplied reports whether err guarantees that nothing was stored.
 func IsDefinitelyNotApplied(err error) bool {
 	return IsAny(err, NotFound, Invalid, KeyTooLarge, ValueTooLarge, Unavailable, Overloaded, NotReady,

@@ -420,11 +420,11 @@ func (c *Clock) raiseCeilingIfAlmostReached() error {
 		return nil
 	}
 	err := c.saveCeilingLocked(next)
-	c.isRefreshRefused.Store(errs.IsAny(err, errs.NoSpace, errs.ReadOnly))
+	c.isRefreshRefused.Store(errs.IsRefusedByDisk(err))
 	return err
 }
 
-// IsRefreshRefused reports whether the last refresh of the upper bound found the disk full or read-only. Unlike the
+// IsRefreshRefused reports whether the disk refused the last refresh of the upper bound. Unlike the
 // result of RefreshTimestampCeiling, it covers refreshes in the background. Each refresh after a failure tries the disk
 // again, so the answer follows the disk's state.
 func (c *Clock) IsRefreshRefused() bool { return c.isRefreshRefused.Load() }
