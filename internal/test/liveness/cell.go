@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/lsm/vfs"
 )
 
 // These are the limits that the rules set.
@@ -82,8 +83,8 @@ type world struct {
 	Cell
 	ledger *Ledger
 	// These fields hold each node's share of the faults that kvtest does not simulate itself.
-	isColdVolumeAway [3]atomic.Bool
-	links            [3]atomic.Pointer[kvtest.Link]
+	diskFilters [3]atomic.Pointer[diskFilter]
+	links       [3]atomic.Pointer[linkFault]
 }
 
 // Run runs the cell as a subtest. A failure prints the command that replays it. The flags -seed and -seeds apply only
@@ -118,17 +119,25 @@ func (w *world) options() *kvtest.Options {
 	}
 	o.Configure = func(node int, o *kvstore.Options) {
 		o.MemoryBytes = memoryBytes
+		o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error { return w.filterDiskOp(node, op) })
 		if w.Fault.configure != nil {
-			w.Fault.configure(w, node, o)
+			w.Fault.configure(o)
 		}
 	}
 	return o
 }
 
+func (w *world) filterDiskOp(node int, op vfs.Op) error {
+	if filter := w.diskFilters[node].Load(); filter != nil {
+		return (*filter)(op)
+	}
+	return nil
+}
+
 func (w *world) link(from, to int) kvtest.Link {
 	for _, node := range []int{from, to} {
-		if link := w.links[node].Load(); link != nil {
-			return *link
+		if fault := w.links[node].Load(); fault != nil {
+			return (*fault)(from, to)
 		}
 	}
 	return kvtest.Link{}

@@ -15,7 +15,9 @@
 //
 // The files are:
 //
-//	faults   the faults of disks, links and clocks
+//	faults   the list of faults, and those of clocks
+//	disks    the faults of disks
+//	links    the faults of links
 //	cell     the phases of one cell, and its rules
 //	traffic  the arrival of calls, and their results
 //	calls    the calls of an embedded node or a client

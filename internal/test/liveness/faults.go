@@ -3,18 +3,11 @@
 package liveness
 
 import (
-	"path"
 	"slices"
-	"strings"
-	"syscall"
 	"time"
 
-	"github.com/stretchr/testify/require"
-
 	"example.com/kvstore"
-	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
-	"example.com/kvstore/lsm/vfs"
 )
 
 // A Fault is something that can go wrong with a node's disk, links or clock.
@@ -29,7 +22,7 @@ type Fault struct {
 	// recursWhenIdle makes the fault strike again after the last call, since further writes would hide its damage.
 	recursWhenIdle bool
 	// configure, if not nil, changes each node's options.
-	configure func(w *world, node int, o *kvstore.Options)
+	configure func(*kvstore.Options)
 	// begin injects the fault into one node, and returns a function that ends it.
 	begin func(w *world, node int) (end func())
 }
@@ -51,8 +44,13 @@ var faults = []Fault{
 	failingDisk(kvtest.DiskNoNewFiles),
 	failingDisk(kvtest.DiskNoDescriptors),
 	{Name: "slow syncs", strikes: anywhere, begin: slowSyncs},
+	{Name: "slow reads", strikes: anywhere, begin: slowReads},
 	{Name: "cold volume away", strikes: anywhere, configure: useColdVolume, begin: detachColdVolume},
-	{Name: "deleted logs", strikes: anywhere, recursWhenIdle: true, begin: deleteLogs},
+	{Name: "cold volume unmounted", strikes: anywhere, configure: useColdVolume, begin: unmountColdVolume},
+	{Name: "cold volume hangs", strikes: anywhere, configure: useColdVolume, begin: hangColdVolume},
+	{Name: "deleted logs", strikes: anywhere, recursWhenIdle: true, begin: deleteFiles(".log")},
+	{Name: "deleted manifest", strikes: anywhere, recursWhenIdle: true, begin: deleteFiles("manifest")},
+	{Name: "bad sectors", strikes: []Scope{OneNode}, begin: breakSectors},
 	{Name: "corrupt table", strikes: []Scope{OneNode}, begin: corruptTable},
 
 	{Name: "cut off", strikes: anywhere, begin: cutOff},
@@ -61,6 +59,8 @@ var faults = []Fault{
 	{Name: "cannot send", strikes: []Scope{OneNode}, begin: cutOutgoingLinks},
 	{Name: "cannot receive", strikes: []Scope{OneNode}, begin: cutIncomingLinks},
 	{Name: "one link cut", strikes: inCluster, begin: cutLinkToNextNode},
+	{Name: "one link cut one way", strikes: inCluster, begin: cutLinkToNextNodeOneWay},
+	{Name: "lossy link", strikes: inCluster, begin: losePackets(0.05)},
 	{Name: "slow link", strikes: inCluster, begin: degradeLinks(kvtest.Link{Delay: 40 * time.Millisecond})},
 	{Name: "thin link", strikes: inCluster, begin: degradeLinks(kvtest.Link{BytesPerSecond: 10_000_000 / 8})},
 
@@ -72,132 +72,6 @@ var faults = []Fault{
 // FaultNamed returns a fault of the table.
 func FaultNamed(name string) Fault {
 	return faults[slices.IndexFunc(faults, func(f Fault) bool { return f.Name == name })]
-}
-
-func failingDisk(fault kvtest.DiskFault) Fault {
-	begin := func(w *world, node int) func() {
-		w.FailDisk(node, fault)
-		return func() { w.FailDisk(node, kvtest.DiskHealthy) }
-	}
-	return Fault{Name: fault.String(), strikes: anywhere, needsRestart: fault.NeedsRestart(), begin: begin}
-}
-
-func unwritableDisk(fault kvtest.DiskFault) Fault {
-	f := failingDisk(fault)
-	f.blocksWrites = true
-	return f
-}
-
-func fillDisk(w *world, node int) func() {
-	disk := w.Node(node).Disk()
-	disk.SetCapacity(0)
-	return func() { disk.SetCapacity(1 << 40) }
-}
-
-func slowSyncs(w *world, node int) func() {
-	w.SlowDisk(node, 2*time.Second)
-	return func() { w.SlowDisk(node, 0) }
-}
-
-const coldDir = "/cold"
-
-// useColdVolume keeps most data on a second volume. While that volume is away, its directories can still be listed,
-// because the kernel has cached them.
-func useColdVolume(w *world, node int, o *kvstore.Options) {
-	o.ColdDir = coldDir
-	o.ColdAfter = time.Second
-	o.ColdBottom = true
-	o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
-		isCached := op.Kind == vfs.OpList || op.Kind == vfs.OpStat || op.Kind == vfs.OpClose
-		if w.isColdVolumeAway[node].Load() && strings.HasPrefix(op.Name, coldDir) && !isCached {
-			return syscall.EIO
-		}
-		return nil
-	})
-}
-
-func detachColdVolume(w *world, node int) func() {
-	require.NotEmpty(w.T, w.findFiles(node, coldDir, ".table"), "no table is cold")
-	w.isColdVolumeAway[node].Store(true)
-	return func() { w.isColdVolumeAway[node].Store(false) }
-}
-
-// deleteLogs acts like a clean-up job that takes the write-ahead log for a text log.
-func deleteLogs(w *world, node int) func() {
-	logs := w.findFiles(node, "/node", ".log")
-	require.NotEmpty(w.T, logs)
-	for _, name := range logs {
-		require.NoError(w.T, w.Node(node).Disk().Remove(name))
-	}
-	return func() {}
-}
-
-func corruptTable(w *world, node int) func() {
-	sim.CorruptFile(w.Cluster, node, sim.TableFilePaths(w.Cluster, node)[0])
-	return func() {}
-}
-
-// findFiles returns the paths of a node's files below dir whose names end in suffix.
-func (w *world) findFiles(node int, dir, suffix string) (paths []string) {
-	names, _ := w.Node(node).Disk().List(dir) // A file has no entries.
-	for _, name := range names {
-		name = path.Join(dir, name)
-		if strings.HasSuffix(name, suffix) {
-			paths = append(paths, name)
-		}
-		paths = append(paths, w.findFiles(node, name, suffix)...)
-	}
-	return paths
-}
-
-func cutOff(w *world, node int) func() {
-	w.CutClients(node)
-	return cutOffFromMembers(w, node)
-}
-
-func cutOffFromMembers(w *world, node int) func() {
-	cutOutgoingLinks(w, node)
-	return cutIncomingLinks(w, node)
-}
-
-func cutOffFromClients(w *world, node int) func() {
-	w.CutClients(node)
-	return w.Heal
-}
-
-func cutOutgoingLinks(w *world, node int) func() {
-	for other := range w.Nodes() {
-		if other != node {
-			w.Cut(node, other)
-		}
-	}
-	return w.Heal
-}
-
-func cutIncomingLinks(w *world, node int) func() {
-	for other := range w.Nodes() {
-		if other != node {
-			w.Cut(other, node)
-		}
-	}
-	return w.Heal
-}
-
-func cutLinkToNextNode(w *world, node int) func() {
-	next := (node + 1) % len(w.Nodes())
-	w.Cut(node, next)
-	w.Cut(next, node)
-	return w.Heal
-}
-
-// degradeLinks returns a fault that gives all links between a node and the other members the given properties.
-func degradeLinks(link kvtest.Link) func(*world, int) func() {
-	return func(w *world, node int) func() {
-		own := link
-		own.Name = w.Node(node).ID()
-		w.links[node].Store(&own)
-		return func() { w.links[node].Store(nil) }
-	}
 }
 
 func stepClock(by time.Duration) func(*world, int) func() {

@@ -20,6 +20,7 @@ var sample = []string{
 	"no_new_files/single/30s",
 	"cold_volume_away/all/30s",
 	"deleted_logs/single/30s",
+	"bad_sectors/one/30s",
 	"cut_off_from_members/one/30s",
 }
 
