@@ -145,6 +145,9 @@ func (db *DB) checkServingState() error {
 	case db.cluster.IsConfinedToOwnDataCentre() && !db.opts.usesLocalConsistency():
 		return db.cluster.NotReadyError()
 	case db.store.Engine().Refuses() && !db.currentHealthProbe().othersRefuseWrites():
+		if cause := db.inspect.WriteError(); cause != nil {
+			return notReadyf("this node takes no writes: %v", cause)
+		}
 		return notReadyf("this node takes no writes: its volume is full or has failed")
 	}
 	standby := v.Standing(int(v.Self)).Standby

@@ -93,10 +93,10 @@ func (r *statusReport) clusterHealth() *inspect.ClusterHealth {
 
 // refineNoWritesAdvice merges the members' stall reports into their "no-writes" problems, and adds how to replace them.
 func (r *statusReport) refineNoWritesAdvice(all []condition.Condition) []condition.Condition {
-	isStalled := map[string]bool{}
+	reports := map[string]condition.Condition{}
 	for _, c := range all {
 		if inspect.IsStallReport(c) {
-			isStalled[cmp.Or(c.Member, r.status.NodeID)] = true
+			reports[cmp.Or(c.Member, r.status.NodeID)] = c
 		}
 	}
 	all = slices.DeleteFunc(all, inspect.IsStallReport)
@@ -104,8 +104,8 @@ func (r *statusReport) refineNoWritesAdvice(all []condition.Condition) []conditi
 		if c.Name != "no-writes" {
 			continue
 		}
-		if isStalled[c.Member] {
-			c.Advice = inspect.StalledDiskAdvice(c.Member)
+		if report, ok := reports[c.Member]; ok {
+			c.Advice = inspect.RefineAdvice(c, report)
 		}
 		all[i].Advice = r.withReplacementAdvice(c.Member, c.Advice)
 	}
@@ -123,7 +123,7 @@ func (r *statusReport) withReplacementAdvice(memberID string, advice error) erro
 			advice, memberID)
 	}
 	return wording.Errorf("%w. If the fault lasts, replace it: stop it, use "+
-		"{DB.Change with Add of a new node and Remove of|'kvctl change --add NEW --remove} %s{|'}, and start the new node", advice, memberID)
+		"{DB.Change with Add of a new node and Remove of|'kvctl change --add NEW --remove} %s{|'}, and start the new node while that waits", advice, memberID)
 }
 
 // ownProblems returns the problems that other members can learn only from this node.

@@ -57,7 +57,7 @@ const (
 	Overloaded
 	// NoSpace means that the volume is full. Nothing was stored.
 	NoSpace
-	// ReadOnly means that the store accepts no writes because a sync has failed.
+	// ReadOnly means that the store accepts no writes because of a disk error.
 	ReadOnly
 	// Damaged means that the replica's copy of the key cannot be read.
 	Damaged

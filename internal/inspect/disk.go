@@ -36,7 +36,7 @@ func diskProblems(r diskhealth.Report, refusesWrites bool) (all []condition.Cond
 func (in *Inspector) refusesWrites() bool { return in.isDiskFullOrFailed() || in.isWALStalled() }
 
 func (in *Inspector) isDiskFullOrFailed() bool {
-	return in.store.Engine().Refuses() || in.store.RecentlyRanOutOfSpace()
+	return in.store.Engine().Refuses() || in.store.RecentlyRanOutOfSpace() || in.store.Clock.IsRefreshRefused()
 }
 
 func (in *Inspector) isWALStalled() bool {

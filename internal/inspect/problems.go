@@ -48,6 +48,7 @@ func (in *Inspector) ServingProblems(notReady error) (all []condition.Condition)
 	}
 	all = append(all, diskProblems(in.store.Disk.Report(), in.refusesWrites())...)
 	all = append(all, in.stallReports()...)
+	all = append(all, in.refusalReports()...)
 	if f := in.gauges.Failures.LastMinute(); f.FailedCalls >= minFailedCalls && f.FailedKeys*keysPerFailure >= f.Keys {
 		advice := wording.Errorf("calls are failing: %d in the last minute at this node; {DB.SlowCalls|'kvctl slow'} shows why", f.FailedCalls)
 		c := condition.NewWarning(callsFailing, "calls are failing", "calls have stopped failing", advice)

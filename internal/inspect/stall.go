@@ -1,7 +1,9 @@
 package inspect
 
 import (
+	"cmp"
 	"fmt"
+	"strings"
 
 	"example.com/kvstore/internal/base/condition"
 )
@@ -19,7 +21,33 @@ func (in *Inspector) stallReports() []condition.Condition {
 	return []condition.Condition{report.WithUrgency(condition.Listed)}
 }
 
-// IsStallReport reports whether c is a member's own word that its disk is slow rather than full.
+// refusalSummary tells a report of a disk error from one of a stall.
+const refusalSummary = "its disk refuses writes"
+
+// refusalReports returns the error for which this node refuses writes. It is relayed like a stall report.
+func (in *Inspector) refusalReports() []condition.Condition {
+	cause := in.WriteError()
+	if cause == nil || !in.isDiskFullOrFailed() {
+		return nil
+	}
+	return []condition.Condition{condition.NewUnlogged(stallReportName, refusalSummary, cause).WithUrgency(condition.Listed)}
+}
+
+// WriteError returns the latest error of this node's disk that has prevented a write, or nil.
+func (in *Inspector) WriteError() error {
+	r := in.store.Disk.Report()
+	return cmp.Or(r.Failure, r.Retrying, r.Shortage)
+}
+
+// RefineAdvice merges a member's own report into the advice of its problem "no-writes".
+func RefineAdvice(problem, report condition.Condition) error {
+	if strings.HasSuffix(report.Summary, refusalSummary) {
+		return fmt.Errorf("%w. The cause: %w", problem.Advice, report.Advice)
+	}
+	return StalledDiskAdvice(problem.Member)
+}
+
+// IsStallReport reports whether c is a member's own word on why it takes no writes.
 func IsStallReport(c condition.Condition) bool {
 	return c.Name == stallReportName && (c.Source == condition.Own || c.Source == condition.Relayed)
 }

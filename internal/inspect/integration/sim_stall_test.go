@@ -22,6 +22,7 @@ func TestSimNoWritesAdviceNamesTheCause(t *testing.T) {
 	}{
 		{"slow", func(c *kvtest.Cluster) { c.SlowDisk(1, time.Minute) }, stalled, full},
 		{"full", func(c *kvtest.Cluster) { c.Node(1).Disk().SetCapacity(c.Node(1).Disk().Used()) }, full, stalled},
+		{"read-only", func(c *kvtest.Cluster) { c.FailDisk(1, kvtest.DiskReadOnly) }, "read-only file system", stalled},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
@@ -44,6 +45,7 @@ func TestSimNoWritesAdviceNamesTheCause(t *testing.T) {
 					require.Contains(c.T, advice[0], test.says)
 					require.NotContains(c.T, advice[0], test.omits)
 				}
+				c.Crash(1)
 			})
 		})
 	}
