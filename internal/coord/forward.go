@@ -328,6 +328,7 @@ func (c *Coordinator) coordinateForwardedCall(r cluster.Request, v *cluster.View
 		if w.Op == OpGet {
 			out.GetResult, err = c.coordinateRead(ctx, w.Key, w.Level)
 		} else {
+			c.awaitClocksForTTL(ctx, w)
 			// The TTL may stand for an absolute expiry, which a wait for this node's disk must not postpone.
 			w.Expires = c.expiryUnixMillis(&w.Options)
 			out.version, err = c.putPlain(ctx, w)

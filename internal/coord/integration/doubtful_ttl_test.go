@@ -118,3 +118,22 @@ func TestSimTTLOfAQuickBallotCountsFromAStepOfAllClocks(t *testing.T) {
 			})
 	})
 }
+
+func TestSimTTLFromAFailedDiskCountsFromAStepOfAllClocks(t *testing.T) {
+	o := &kvtest.Options{Nodes: 5, Distance: func(a, b int) time.Duration {
+		if a == 4 || b == 4 {
+			return time.Millisecond
+		}
+		return 30 * time.Millisecond
+	}}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		c.FailDisk(4, kvtest.DiskReadOnly)
+		_, _ = db(c, 4).Put(ctx, sim.KeyOwnedBy(db(c, 0), "n4"), nil)
+		before := db(c, 4).Metrics().Forwards
+		checkExpiryAfterSteps(t, c, "key", func(time.Time) error {
+			_, err := db(c, 4).Put(ctx, "key", []byte("value"), kvstore.TTL(time.Minute))
+			return err
+		})
+		require.Greater(t, db(c, 4).Metrics().Forwards, before)
+	})
+}
