@@ -208,6 +208,7 @@ func (t *Tree) updateMemtableWALSize() {
 
 // persistGroup writes the commit group, and syncs the log if the policy or one of the entries asks for that.
 func (t *Tree) persistGroup(g wal.CommitGroup) error {
+	began := t.timeSinceOpen()
 	if len(g.Bytes) > wal.GroupHeaderBytes {
 		if err := t.writeGroup(g); err != nil {
 			return err
@@ -216,7 +217,13 @@ func (t *Tree) persistGroup(g wal.CommitGroup) error {
 	if t.o.Sync.async {
 		return t.syncIfDue(g)
 	}
-	return t.syncLog()
+	if !t.log.HasUnsyncedWrites() {
+		return nil
+	}
+	err := t.syncLog()
+	now := t.timeSinceOpen()
+	t.pacing.tableSyncs.walSyncs.Record(now, walSyncPeriod, now-began)
+	return err
 }
 
 // writeGroup writes a non-empty commit group to the WAL. On a full volume it borrows from the disk space reserved

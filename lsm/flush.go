@@ -448,8 +448,12 @@ func (o *runWriter) beginTable(s int) error {
 	if err != nil {
 		return fmt.Errorf("lsm: creating a table: %w", base.Unwritable(err))
 	}
+	paced := f
+	if !o.cold && !o.longTransfers {
+		paced = &pacedTableFile{File: f, t: o.t}
+	}
 	o.current = &pendingTable{
-		file: f, writer: table.NewWriter(f, id, o.tableOptions()),
+		file: f, writer: table.NewWriter(paced, id, o.tableOptions()),
 		Table: manifest.Table{Meta: table.Meta{ID: id}, Slice: uint32(s), Level: o.level, Run: o.run, Cold: o.cold},
 		done:  make(chan struct{}),
 	}

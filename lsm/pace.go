@@ -97,6 +97,8 @@ func (h *throttle) reserve(now time.Duration, n int, rate uint64) time.Duration 
 // pacingState is the state of throttling and pacing.
 type pacingState struct {
 	writers throttle
+	// bulkRate is the bytes per second to which a node should slow down bulk loads, or 0 if there is no limit.
+	bulkRate atomic.Uint64
 	// unpaced counts the bytes of non-blocking writes, such as Submit, that have not been throttled yet. Their
 	// callers must not sleep, so logLoop sleeps instead.
 	unpaced atomic.Int64
@@ -121,6 +123,8 @@ type pacingState struct {
 	// waiting measures how long due compactions have waited to start.
 	waiting backlogAgeTracker
 	traffic trafficMeter
+	// tableSyncs keeps table writers from filling the queue of a slow volume.
+	tableSyncs tableSyncPacer
 	// yielder is shared by flushes and compactions to yield the processor.
 	yielder work.AdaptiveYielder
 	// firstLimit is the size limit of the first memtable after Open or an explicit flush. With Options.Stagger it
@@ -180,8 +184,10 @@ func (t *Tree) updateWriteRate() {
 	}
 	t.releaseVersion(v, 0)
 	full := float64(n) / float64(t.o.MemtableBytes*int64(t.o.MaxMemtables))
-	p := max((full-memtablePressureStart)/(memtablePressureFull-memtablePressureStart), t.compactionPressure())
-	t.pacing.writers.rate.Store(allowedWriteRate(p, t.pacing.flushRate.Load()))
+	memtablePressure := (full - memtablePressureStart) / (memtablePressureFull - memtablePressureStart)
+	flushRate := t.pacing.flushRate.Load()
+	t.pacing.writers.rate.Store(allowedWriteRate(max(memtablePressure, t.compactionPressure()), flushRate))
+	t.pacing.bulkRate.Store(allowedBulkRate(memtablePressure, t.compactionPressure(), flushRate, t.o.MemtableBytes))
 	// Non-blocking writes, such as Submit, cannot be throttled in their callers. Apply their delay here instead.
 	unpaced := t.pacing.unpaced.Swap(0)
 	if unpaced > 0 {

@@ -188,7 +188,7 @@ func (s *Store) openEngine() (err error) {
 		// A sixteenth of the memory budget is reserved for the send queues to peers.
 		MemoryBytes: s.cfg.MemoryBytes - s.cfg.MemoryBytes/16,
 		// The WAL buffer absorbs a burst of large values before writes are rejected.
-		LogBufferBytes:      int(min(s.cfg.MemoryBytes/16, 2*MaxValueBytes)),
+		LogBufferBytes:      s.WALBufferBytes(),
 		Horizon:             s.Horizons.purgeableUpTo,
 		Loading:             func() bool { return s.Loading.PendingPartitions() != nil },
 		ExpiredBefore:       s.expiredBefore.Load,
@@ -319,3 +319,9 @@ func (s *Store) Close() error {
 	}
 	return errors.Join(append(failed, s.tree.Close())...)
 }
+
+// WALBufferBytes returns how many bytes may wait for the WAL before writes are refused.
+func (s *Store) WALBufferBytes() int { return int(min(s.cfg.MemoryBytes/16, 2*MaxValueBytes)) }
+
+// AllowedBulkRate returns the bytes per second of bulk writes that the engine can sustain, or 0 while it keeps up.
+func (s *Store) AllowedBulkRate() uint64 { return pace.AllowedBulkRate(s.tree) }

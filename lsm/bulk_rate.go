@@ -1,0 +1,31 @@
+package lsm
+
+import (
+	"time"
+
+	"example.com/kvstore/internal/base/pace"
+)
+
+// Throttling delays a commit group by at most maxPause, which hardly slows down large batches. They fill all memtables, and
+// every writer then waits for a whole flush. A node avoids that by slowing down only its bulk loads, to the rate computed here.
+
+const (
+	// minFlushTimeToPaceBulk is the duration of a flush below which waiting for one is cheaper than pacing a load.
+	minFlushTimeToPaceBulk = 200 * time.Millisecond
+	// bulkCompactionPressureStart is the backlog of compactions at which loads slow down. It is high, because compactions are
+	// more efficient with a backlog.
+	bulkCompactionPressureStart = 0.75
+)
+
+func init() {
+	pace.AllowedBulkRate = func(tree any) uint64 { return tree.(*Tree).pacing.bulkRate.Load() }
+}
+
+// allowedBulkRate returns the limit for bulk loads in bytes per second, or 0 if there is none.
+func allowedBulkRate(memtablePressure, compactionPressure float64, flushRate uint64, memtableBytes int64) uint64 {
+	if float64(memtableBytes) < float64(flushRate)*minFlushTimeToPaceBulk.Seconds() {
+		return 0
+	}
+	latePressure := (compactionPressure - bulkCompactionPressureStart) / (1 - bulkCompactionPressureStart)
+	return allowedWriteRate(max(memtablePressure, latePressure), flushRate)
+}
