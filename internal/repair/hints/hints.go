@@ -350,7 +350,7 @@ func (h *Hints) drainQueueAndDeliverHints() {
 	slices.SortFunc(in.writes, func(a, b *missedWrite) int { return cmp.Or(bytes.Compare(a.Key, b.Key), a.Dot.Compare(b.Dot)) })
 	// Hand the hints to fallback nodes where possible, and store the rest on this node.
 	keptHere := slices.DeleteFunc(in.writes, h.tryForwardToFallbackNode)
-	h.saveHints(keptHere, in.marks)
+	h.saveHintsInPieces(keptHere, in.marks)
 	h.redirectHintsToNewOwners()
 	for _, call := range in.calls {
 		// Run the queued functions after the hints are saved, so that each sees all hints that were queued before

@@ -17,6 +17,9 @@ import (
 // client writes for the WAL, so only sloppy-quorum hints are stored while it is busy.
 const walDelayDivisor = 16
 
+// piecesPerWALBuffer keeps one write of hints within the part of the WAL buffer that bulk loads leave free.
+const piecesPerWALBuffer = 8
+
 // A hintWriteBatch collects changes to the stored hints (the outbox), to write them with one sync.
 type hintWriteBatch struct {
 	entries []store.HintEntry
@@ -39,6 +42,21 @@ type backlogDelta struct {
 	owner uint64
 	hints int
 	bytes int64
+}
+
+// saveHintsInPieces is like saveHints, but writes only a part of the WAL buffer at a time. The hints of a bulk load would
+// otherwise fill the buffer, and callers' writes would be refused.
+func (h *Hints) saveHintsInPieces(writes []*missedWrite, marks map[replica.Mark]bool) {
+	maxBytes := h.store.WALBufferBytes() / piecesPerWALBuffer
+	first, bytes := 0, 0
+	for i, w := range writes {
+		if bytes >= maxBytes {
+			h.saveHints(writes[first:i], map[replica.Mark]bool{})
+			first, bytes = i, 0
+		}
+		bytes += w.Size()
+	}
+	h.saveHints(writes[first:], marks)
 }
 
 // saveHints writes hints to disk, along with marks for the partitions that need anti-entropy. Each hint is merged
@@ -111,7 +129,9 @@ func (h *Hints) isWALBusy() bool {
 	if !defences.HintYield {
 		return false
 	}
-	return !h.store.Engine().Spare() || h.store.Throttle.RecentWALLatency() > h.life.MaxRequest/walDelayDivisor
+	// A bulk load keeps the WAL's queue short, because it is slowed down instead.
+	return h.store.AllowedBulkRate() > 0 || !h.store.Engine().Spare() ||
+		h.store.Throttle.RecentWALLatency() > h.life.MaxRequest/walDelayDivisor
 }
 
 // isOwnerDiskFull reports whether an owner has announced that its disk is full. Hints for that owner could not be
