@@ -19,6 +19,9 @@ type Metrics struct {
 	Gets, Puts, Deletes, Updates uint64
 	// FailedGets and FailedWrites count failed calls. ErrNotFound from a Get is not a failure.
 	FailedGets, FailedWrites uint64
+	// RefusedWrites counts the writes that this node refused with ErrOverloaded before sending them, because their owners
+	// could not keep up. It includes writes that other members forwarded.
+	RefusedWrites uint64
 	// Restamps counts writes that were resent with a later timestamp because an owner had a newer write.
 	Restamps uint64
 	// WriteBacks counts read repairs: reads that found the owners' copies different and updated them.
@@ -145,6 +148,7 @@ func (db *DB) Metrics() Metrics {
 	m.CatchUpAge = db.repair.TimeSinceFallingBehind()
 	m.MoveAge = db.move.TimeSinceStreamingBegan()
 	m.Limits = db.resourceLimits(wording.Own(), true)
+	m.RefusedWrites = c.RefusedWrites.Load()
 	m.Ballots = c.Ballots.Load()
 	m.Outbid = c.Outbid.Load()
 	m.Seals = c.NoOps.Load()

@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/coord"
 )
 
 const (
@@ -51,11 +52,13 @@ func newLockKey(kv kvstore.KV, name string, ttl time.Duration, note []byte) *loc
 	var id [16]byte
 	binary.BigEndian.PutUint64(id[:8], r.Uint64())
 	binary.BigEndian.PutUint64(id[8:], r.Uint64())
-	return &lockKey{kv: kv, name: name, ttl: ttl, note: string(note), valuePrefix: "lock " + hex.EncodeToString(id[:]) + " "}
+	return &lockKey{kv: kv, name: name, ttl: ttl, note: string(note), valuePrefix: coord.LockValuePrefix + hex.EncodeToString(id[:]) + " "}
 }
 
 // contenderID returns the contender's random ID.
-func (k *lockKey) contenderID() string { return k.valuePrefix[len("lock ") : len(k.valuePrefix)-1] }
+func (k *lockKey) contenderID() string {
+	return k.valuePrefix[len(coord.LockValuePrefix) : len(k.valuePrefix)-1]
+}
 
 // nextUniqueValueHeader returns the first line for a new value of a lock or queue. No two writes have the same line.
 func (k *lockKey) nextUniqueValueHeader(token uint64) []byte {

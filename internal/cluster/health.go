@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/flow"
 	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
@@ -39,6 +40,8 @@ type Health struct {
 	// Allowances holds the adaptive timeouts of the background jobs that exchange records with the member. Each job
 	// has its own, so that one job's small messages do not shorten the timeout that another job needs.
 	Allowances struct{ Hints, Listings, Pages, Rounds pace.SlowLinkBackoff }
+	// Flow measures how the member keeps up with the writes that this node coordinates.
+	Flow flow.Owner
 
 	// latency is the moving average of single-read latency, excluding the network round trip, in nanoseconds. Each
 	// sample is weighted by the time since the previous sample. It is 0 until the first sample.

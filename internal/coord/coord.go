@@ -8,6 +8,7 @@ import (
 	"unsafe"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/flow"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord/keylock"
@@ -50,7 +51,7 @@ type Coordinator struct {
 		Gets, Puts, Deletes, Updates, FailedGets, FailedWrites atomic.Uint64
 		Restamps, WriteBacks, SpareReads, DigestMisses         atomic.Uint64
 		Reruns, Forwards, ServedForwards                       atomic.Uint64
-		Ballots, Outbid, NoOps                                 atomic.Uint64
+		Ballots, Outbid, NoOps, RefusedWrites                  atomic.Uint64
 	}
 
 	life    *run.Lifecycle
@@ -59,11 +60,14 @@ type Coordinator struct {
 	owner   *owner.Owner
 	hints   *hints.Hints
 	cfg     Config
+	started time.Time
 
 	writes               *run.Pool[writeCall]
 	reads                *run.Pool[readCall]
 	watchdog             deadlineWatchdog
 	backlog              replicationBacklog
+	overload             overloadState
+	bulk                 flow.Gate
 	fullDiskRepairBudget fullDiskRepairBudget
 	// forwarded is the worker pool for calls that other nodes have forwarded. These calls wait for the network, so
 	// they must not occupy the workers that serve reads.
@@ -88,6 +92,9 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 	for i := range c.queues {
 		c.queues[i].byKey = map[string]*strongCallQueue{}
 	}
+	c.started = run.Now()
+	c.bulk.Now = c.uptime
+	c.bulk.ServedCost = ow.Counts.BatchCost.Load
 	c.writes = run.NewPool(MaxInFlight, c.newWriteCall)
 	c.reads = run.NewPool(MaxInFlight, c.newReadCall)
 	c.watchdog.sweeper = run.NewSweeper(watchdogInterval, c.runWatchdog)

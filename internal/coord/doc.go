@@ -20,6 +20,7 @@
 //	                phase.go decides which goroutine runs a prepare or accept
 //	                ballot.go sends the Paxos messages; ../paxos/batch.go decides a batch's next step
 //	many keys       getmany.go, putmany.go, ownerbatch.go, scan.go, scan_pages.go, scan_merge.go
+//	flow control    overload.go refuses excess writes, and bulk.go makes large batches wait for their owners
 //	clock steps     clockstep.go holds up the calls whose result depends on an unconfirmed step
 //	forwarding      forward.go asks another node to coordinate a call
 //	                unwritable.go forwards the writes of a node whose disk has failed, is full or hangs

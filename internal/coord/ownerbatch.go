@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/flow"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord/owner"
@@ -25,6 +26,10 @@ type ownerBatch struct {
 	slots      []keyAndOwnerIndex // maps each record of the request to its key in the multi-key call
 	keyBytes   int
 	sent       time.Time
+	// cost is what a small batch of writes is charged at the owner's meter. A bulk write has a bulkPart instead, if it waits
+	// for this owner.
+	cost     int64
+	bulkPart flow.Part
 	// omitsValues is set if the owner is asked to reply without values, because the read takes them from this
 	// node's own replica.
 	omitsValues bool
@@ -114,19 +119,22 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, batches o
 		s.request.To = s.to.UID
 		s.request.Epoch = v.Number
 		s.request.Stamp = c.store.Clock.TimestampForMessage()
+		if s.cost > 0 {
+			s.to.Health.Flow.Writes.Charge(s.cost)
+		}
 	}
 	for left := slices.Clone(batches); len(left) > 0; {
 		s := left[0]
 		q := &left[0].request
 		left = left[1:]
-		remote := func(a cluster.Answer) { s.decodeAnswer(a).deliverToCoordinator(op, answered) }
+		remote := func(a cluster.Answer) { c.deliverBatch(s.decodeAnswer(a), op, answered) }
 		var err error
 		switch writes := op == replica.OpWriteMany; {
 		case writes && s.to.Local():
 			c.owner.WriteMany(q, store.Local, deadline, func(p replica.ManyReply) {
 				s.memory.Answers = append(s.memory.Answers, p.Answers...)
 				s.reply = replica.ManyReply{Reply: p.Reply, Answers: s.memory.Answers}
-				s.deliverToCoordinator(op, answered)
+				c.deliverBatch(s, op, answered)
 			})
 		case writes && !s.to.Near:
 			left = c.multicastToDataCentre(s, left, answered, deadline)
@@ -140,7 +148,7 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, batches o
 				} else {
 					s.reply = c.owner.ReadMany(s.memory, q, deadline)
 				}
-				s.deliverToCoordinator(op, answered)
+				c.deliverBatch(s, op, answered)
 			})
 			if !started {
 				err = errs.Overloaded
@@ -167,10 +175,12 @@ func (c *Coordinator) sendOwnerBatch(s *ownerBatch, op replica.Op, deadline time
 	return c.cluster.SendWithReplyBuffer(s.memory.Message, s.to, s.to.Peer, op, request.Message, nil, deadline, done)
 }
 
-// deliverToCoordinator hands the answered batch to the coordinator through the given channel. For a read it also records the
-// owner's latency, even if the coordinator has stopped waiting. The latency is per key, so that a large batch does
-// not make its owner look slow.
-func (s *ownerBatch) deliverToCoordinator(op replica.Op, answered chan<- *ownerBatch) {
+// deliverBatch hands the answered batch to its call through the given channel. It also records the owner's latency, even if
+// the call has stopped waiting. A read's latency is per key, so that a large batch does not make its owner look slow.
+func (c *Coordinator) deliverBatch(s *ownerBatch, op replica.Op, answered chan<- *ownerBatch) {
+	if op == replica.OpWriteMany {
+		c.recordBatchAnswer(s)
+	}
 	if op == replica.OpReadMany && s.failed.err == nil {
 		took := run.Since(s.sent)
 		atOwner := max(took-s.to.RoundTrip(), 0)
@@ -197,7 +207,7 @@ func (c *Coordinator) multicastToDataCentre(
 		}
 	}
 	c.cluster.Multicast(to, replica.OpWriteMany, first.request.AppendWrite(nil), deadline, func(i int, reply []byte, err error) {
-		answered <- same[i].decodeAnswer(c.cluster.ParseAnswer(nil, to[i], reply, err))
+		c.deliverBatch(same[i].decodeAnswer(c.cluster.ParseAnswer(nil, to[i], reply, err)), replica.OpWriteMany, answered)
 	})
 	return rest
 }

@@ -55,6 +55,11 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		// finish although the node has stopped accepting new calls.
 		v, err = c.cluster.ViewIfReadyOrLeaving()
 	}
+	if err == nil {
+		if refusal := c.admitWrite(w, deadline); refusal != nil {
+			return none, refusal
+		}
+	}
 	for attempt := 0; attempt < MaxAttempts+2*len(w.responders); attempt++ {
 		if err != nil {
 			return none, f.ErrorWithCause(err)

@@ -58,6 +58,7 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 			overwritten = append(overwritten, i)
 		}
 	}
+	sequences = c.admitSequences(ctx, writes, sequences, failed)
 	for _, i := range c.putBatched(ctx, writes, together, failed) {
 		sequences = append(sequences, []int{i})
 	}
@@ -72,6 +73,29 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 			c.Counts.FailedWrites.Add(1)
 		}
 	}
+}
+
+// admitSequences decides about the individual writes of a batch before any is sent, because an overload would otherwise refuse
+// a part of most batches. It returns the sequences that are admitted.
+func (c *Coordinator) admitSequences(ctx context.Context, writes []Write, sequences [][]int, failed []error) [][]int {
+	if len(sequences) == 0 {
+		return sequences
+	}
+	deadline, err := c.life.CallDeadline(ctx)
+	if err != nil {
+		return sequences // Each write reports this error itself.
+	}
+	return slices.DeleteFunc(sequences, func(sequence []int) bool {
+		refusal := c.admitWrite(&writes[sequence[0]], deadline)
+		for _, i := range sequence {
+			writes[i].admitted = true
+			failed[i] = refusal
+		}
+		if refusal != nil {
+			c.Counts.FailedWrites.Add(uint64(len(sequence)))
+		}
+		return refusal != nil
+	})
 }
 
 // A keyWriteState tracks one key of a batched write.
@@ -118,6 +142,14 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 		// Fall back to individual writes, each of which reports its own error.
 		return writeIndexes
 	}
+	bulk := c.awaitBulkWindows(ctx, v, writes, writeIndexes, deadline)
+	if bulk != nil {
+		// The owners may have changed during the wait.
+		if v, _, err = c.beginCall(ctx); err != nil {
+			bulk.leave()
+			return writeIndexes
+		}
+	}
 	fail := func(i int, err error) {
 		failed[i] = err
 		c.Counts.FailedWrites.Add(1)
@@ -140,6 +172,9 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 		if err == nil && v.AnyFull && w.Op != OpDelete {
 			err = c.checkFreeSpace(k.targets, need, &k.failure)
 		}
+		if err == nil {
+			err = c.admitBatchedWrite(bulk, w, k, need, deadline)
+		}
 		if err != nil {
 			fail(i, err)
 			continue
@@ -158,6 +193,9 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 			s := all.findOrAdd(k.targets[j].Node, remoteOwnerSetID(k.targets[j].Node, k.targets))
 			s.preallocateKeys(expected)
 			s.add(keyAndOwnerIndex{n, j}, w.Key, w.sent)
+			if bulk == nil {
+				s.cost += w.cost()
+			}
 		}
 		k.reset(need, len(k.targets), time.Time{})
 		k.orderedWithPaxos = atMajority
@@ -171,8 +209,10 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 	}
 	b.answered = make(chan *ownerBatch, len(all))
 	b.outstanding = len(all)
+	bulk.handOverParts(all)
 	c.sendOwnerBatches(v, replica.OpWriteMany, all, b.answered, deadline)
 	b.awaitWriteOutcomes(ctx, deadline)
+	bulk.leave()
 	b.recordLateOwners()
 	for n := range b.keys {
 		k := &b.keys[n]
@@ -183,6 +223,9 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 		}
 		k.copyFailureDetailsTo(&k.failure, k.targets)
 		k.markSilentOwnersSlow(k.targets)
+		if bulk == nil {
+			c.detectOverload(&k.writeTally, k.targets, deadline)
+		}
 		w.mayBeStored = k.failure.Unknown
 		out := k.result(k.targets)
 		out.higherBallotPromised = out.Verdict == replica.Restamp && c.hasPromisedHigherBallot(w, &k.failure, k.targets)

@@ -42,6 +42,8 @@ type Write struct {
 	above vclock.Dot // the write's timestamp must exceed this dot
 	// mustStay is set once a last-writer-wins write may no longer be forwarded because of this node's disk.
 	mustStay bool
+	// admitted is set once the write may no longer be refused because of an overload.
+	admitted bool
 
 	plainWrite
 

@@ -2,7 +2,6 @@ package coord
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/flow"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
@@ -24,6 +24,9 @@ type writeCall struct {
 	slot  *run.PoolSlot[writeCall]
 	local store.WriteBatch // the write to this node's store
 	self  int              // this node's index among the targets, or -1
+	// cost is charged to each target's meter from the uptime sentAt until the target answers.
+	cost   int64
+	sentAt time.Duration
 	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If one of them now reports a
 	// newer write, that write must have arrived since. The two writes are thus concurrent and either order is
 	// valid, so the reply counts as an acknowledgement. The mask applies only to the next call of send.
@@ -143,6 +146,7 @@ func (c *writeCall) send(
 	if c.coord.store.AcksWritesBeforeSync() {
 		c.coord.store.Prefetch(lsm.Token(q.Key))
 	}
+	c.chargeTargets(q)
 	c.fanOut(v, q, need, deadline)
 
 	c.awaitDecisionAndLock(ctx.Done())
@@ -155,6 +159,9 @@ func (c *writeCall) send(
 	if out.Verdict != replica.Done {
 		c.tally.copyFailureDetailsTo(f, targets)
 		c.tally.markSilentOwnersSlow(targets)
+	}
+	if out.Verdict != replica.Done && !q.Repair {
+		c.coord.detectOverload(&c.tally, targets, deadline)
 	}
 	mayNeedHint := out.Verdict == replica.Done && c.tally.Acked() < len(targets) && !q.Repair
 	if mayNeedHint && !f.Level.NeedsMajority(len(targets)) {
@@ -170,6 +177,27 @@ func (c *writeCall) send(
 		c.hint.Value = c.value.storeCopy(q.Record.Value)
 	}
 	return out
+}
+
+// chargeTargets counts q as unanswered at each target.
+func (c *writeCall) chargeTargets(q *replica.Request) {
+	c.cost = flow.Cost(len(q.Key), len(q.Record.Value))
+	c.sentAt = c.local.Began.Sub(c.coord.started)
+	for i := range c.targets {
+		c.recipient(i).Health.Flow.Writes.Charge(c.cost)
+	}
+	if o := &c.coord.overload; o.until.Load() != 0 {
+		o.recordCost.Store(c.cost)
+	}
+}
+
+// recipient returns the node that gets the write for a target: its owner, or the node that keeps a hint for it.
+func (c *writeCall) recipient(targetIndex int) *cluster.Node {
+	t := &c.targets[targetIndex]
+	if t.StandIn != nil {
+		return t.StandIn
+	}
+	return t.Node
 }
 
 // fanOut sends the write to every target, this node last. Each target's reply or failure is passed to recordAnswer
@@ -271,7 +299,7 @@ func (c *writeCall) Complete(targetIndex uint64, replyBody []byte, err error) {
 		c.recordAnswer(int(targetIndex), writeReply{err: err, unsure: true})
 		return
 	}
-	c.coord.cluster.ObserveClockAndEpoch(&p, cmp.Or(c.targets[targetIndex].StandIn, c.targets[targetIndex].Node))
+	c.coord.cluster.ObserveClockAndEpoch(&p, c.recipient(int(targetIndex)))
 	a := c.coord.newWriteReply(p.Status, p.Dot, p.Epoch)
 	a.contested = p.Open
 	c.recordAnswer(int(targetIndex), a)
@@ -309,6 +337,7 @@ func (c *writeCall) onLocalWriteDone(logErr error) {
 func (c *writeCall) recordAnswer(targetIndex int, a writeReply) {
 	c.mu.Lock()
 	c.tally.recordAnswer(targetIndex, a)
+	recordOwnerAnswer(c.recipient(targetIndex), c.cost, c.sentAt, c.tally.answers[targetIndex].Took, a.err)
 	if c.inBacklog {
 		c.updateReplicationBacklogLocked(a)
 	} else if c.waiting {

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/base/flow"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
@@ -20,10 +21,16 @@ const maxPendingReplyBytes = 32 << 20
 // An Owner serves reads and writes from this node's local store.
 type Owner struct {
 	// Counts holds counters for kvstore.Metrics.
-	Counts struct{ Reads, Writes, Batches, Digests, Rereads atomic.Uint64 }
+	Counts struct {
+		Reads, Writes, Batches, Digests, Rereads atomic.Uint64
+		// BatchCost sums the cost of the batches of writes from other coordinators, for flow control.
+		BatchCost atomic.Uint64
+	}
 	// Waits records recent delays on this node, such as waits for the disk or for other calls, so that a slow call
 	// can report why it was slow. The node's coordinator uses it too.
 	Waits activity.WaitLog
+
+	bulkReplies flow.ReplyPacer
 
 	life    *run.Lifecycle
 	store   *store.Store

@@ -7,6 +7,7 @@ import (
 
 	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/flow"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
@@ -177,6 +178,7 @@ func (o *Owner) serveWriteMany(r cluster.Request) {
 	}
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil {
 		o.Counts.Batches.Add(1)
+		o.Counts.BatchCost.Add(uint64(flow.BatchCost(len(q.Records), len(r.Body))))
 		o.Counts.Writes.Add(uint64(len(q.Records)))
 		o.WriteMany(&q, store.Remote, r.Deadline, func(p replica.ManyReply) { sendBatchReply(r, &p) })
 	}
@@ -201,10 +203,35 @@ func (o *Owner) WriteMany(q *replica.ManyRequest, from store.WriteOrigin, deadli
 	w.Origin = from
 	w.Began = time.Time{}
 	w.Done = func(error) {
-		done(replica.ManyReply{Reply: o.store.ReplyHeader(replica.OK), Answers: w.Answers})
-		clear(w.Records)
-		w.Done = nil
-		batchWritePool.Put(w)
+		header := o.store.ReplyHeader(replica.OK)
+		if delay := o.delayForBulkWrite(w, deadline); delay > 0 {
+			time.AfterFunc(delay, func() { finishBatchWrite(w, header, done) })
+		} else {
+			finishBatchWrite(w, header, done)
+		}
 	}
 	o.Write(w, deadline)
+}
+
+func finishBatchWrite(w *store.WriteBatch, header replica.Reply, done func(replica.ManyReply)) {
+	done(replica.ManyReply{Reply: header, Answers: w.Answers})
+	clear(w.Records)
+	w.Done = nil
+	batchWritePool.Put(w)
+}
+
+// delayForBulkWrite returns how long the reply to a finished batch should wait for flushes and compactions to catch up.
+func (o *Owner) delayForBulkWrite(w *store.WriteBatch, deadline time.Time) time.Duration {
+	rate := o.store.AllowedBulkRate()
+	if rate == 0 || w.Stored == 0 || len(w.Records) == 1 {
+		return 0
+	}
+	bytes := 0
+	for i := range w.Records {
+		bytes += len(w.Records[i].Key) + len(w.Records[i].Value)
+	}
+	if flow.BatchCost(len(w.Records), bytes) < flow.MinBulkCost {
+		return 0
+	}
+	return o.bulkReplies.Delay(run.Now(), deadline, int64(bytes), rate)
 }

@@ -67,6 +67,8 @@ var nodeMetrics = []metricDef[*kvstore.Metrics]{
 		func(r *kvstore.Metrics) any { return r.Puts + r.Deletes + r.Updates }},
 	{"read_failures_total", "Failed reads, excluding keys not found.", func(r *kvstore.Metrics) any { return r.FailedGets }},
 	{"write_failures_total", "Failed writes.", func(r *kvstore.Metrics) any { return r.FailedWrites }},
+	{"writes_refused_total", "Writes refused unsent, because their owners could not keep up.",
+		func(r *kvstore.Metrics) any { return r.RefusedWrites }},
 	{"served_reads_total", "Replica reads for other coordinators.", func(r *kvstore.Metrics) any { return r.ServedReads }},
 	{"served_writes_total", "Replica writes for other coordinators.", func(r *kvstore.Metrics) any { return r.ServedWrites }},
 	{"forwards_total", "Calls forwarded to another member.", func(r *kvstore.Metrics) any { return r.Forwards }},

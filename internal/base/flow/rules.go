@@ -1,0 +1,167 @@
+package flow
+
+import (
+	"math"
+	"slices"
+	"time"
+)
+
+// Never is the age of an event that has not happened.
+const Never = time.Duration(math.MaxInt64)
+
+const (
+	// minQueueDelay is the latency, beyond the round trip, below which a timeout never shows an overload.
+	minQueueDelay = 100 * time.Millisecond
+	// timeLeftDivisor limits a queue to a part of a write's time. The rest is left for stalls, and for a second round trip.
+	timeLeftDivisor = 4
+	// shareDivisor leaves most of a buffer for the slowest owner, which also gets the writes that the others can take.
+	shareDivisor = 4
+	// relaxTime is the time in which a limit doubles while the buffer does not overflow. A limit that is too low would
+	// otherwise refuse writes forever.
+	relaxTime = 4 * time.Second
+	// minBacklog is what an owner may have unanswered however slow it is, so that its rate can recover from zero.
+	minBacklog = 64 << 10
+	// forgetAfter is the time after which a failure sets no limit at all.
+	forgetAfter = 30 * time.Second
+	// maxStreakGap is the pause after which an owner's queue is assumed to have drained.
+	maxStreakGap = 100 * time.Millisecond
+	// maxBurstTime is how long writes must keep finding an owner at its limit before they are refused.
+	maxBurstTime = 50 * time.Millisecond
+)
+
+const (
+	// maxBulkDelay is how long bulk writes may make other writes wait at an owner.
+	maxBulkDelay = 100 * time.Millisecond
+	// workPerWAL is about how long an owner works on a batch, as a multiple of the time until it answers. The rest is for the
+	// flush and the compactions.
+	workPerWAL = 3
+	// minOwnFraction bounds an estimate that is too low when a load begins.
+	minOwnFraction = 0.1
+	// maxBulkFill is the part of an owner's buffer that the bulk writes of all coordinators may fill.
+	maxBulkFill = 0.85
+	// minDistance is the round trip from which bulk writes are mostly on their way, rather than in the owner's buffer.
+	minDistance = 10 * time.Millisecond
+	// distantSlack is the latency, beyond two round trips, up to which a distant owner counts as keeping up.
+	distantSlack = 50 * time.Millisecond
+)
+
+// A Reading is what a coordinator knows about one owner.
+type Reading struct {
+	// Unanswered is the cost of the writes under way, and Rate is the cost that the owner has lately stored per second.
+	Unanswered int64
+	Rate       float64
+	// RoundTrip is the latency of the network. Fastest is that of a write which meets no queue, and Slowest is the recent peak.
+	RoundTrip, Fastest, Slowest time.Duration
+	// SinceOverflow and SinceTimeout are the ages of the last signs of overload, or Never.
+	SinceOverflow, SinceTimeout time.Duration
+}
+
+// A Buffer describes an owner's WAL buffer, which all coordinators share.
+type Buffer struct {
+	Bytes        int64
+	Coordinators int
+}
+
+// share returns one coordinator's part of the buffer. The rest is left for repairs and for writes that exceed a limit.
+func (b Buffer) share() float64 { return 0.75 * float64(b.Bytes) / float64(b.Coordinators) }
+
+// storedIn returns the cost that the owner stores in the given time.
+func (r Reading) storedIn(d time.Duration) float64 { return r.Rate * d.Seconds() }
+
+// latencyWith returns the latency of a write that waits in a queue for the given time. A write may wait for one sync before
+// its own, so a slow disk needs more time even without a queue.
+func (r Reading) latencyWith(queued time.Duration) time.Duration {
+	return r.RoundTrip + max(queued, 3*(r.Fastest-r.RoundTrip))
+}
+
+// IsOverloaded reports whether the owner has lately refused a write, or made one time out.
+func (r Reading) IsOverloaded() bool { return min(r.SinceOverflow, r.SinceTimeout) < forgetAfter }
+
+// hasRoom reports whether the owner is expected to store a further write within timeLeft, without overflowing its buffer.
+func (r Reading) hasRoom(timeLeft time.Duration, b Buffer) bool {
+	if !r.IsOverloaded() {
+		return true
+	}
+	inTime := max(r.storedIn(r.latencyWith((timeLeft-r.RoundTrip)/timeLeftDivisor)), minBacklog)
+	inBuffer := r.bufferLimit(b)/shareDivisor + r.storedIn(r.RoundTrip)
+	return float64(r.Unanswered) < min(inTime, inBuffer)
+}
+
+// bufferLimit returns the cost that may wait in the owner's buffer. There is no limit unless the buffer has overflowed.
+func (r Reading) bufferLimit(b Buffer) float64 {
+	if r.SinceOverflow >= forgetAfter {
+		return math.Inf(1)
+	}
+	return b.share() * math.Exp2(float64(r.SinceOverflow)/float64(relaxTime))
+}
+
+// blamesOverload reports whether a timeout after the time waited shows an overload. The latency of an overloaded owner rises
+// towards the timeout. An owner that hangs, is cut off or loses messages answers quickly or not at all.
+func (r Reading) blamesOverload(waited time.Duration) bool {
+	return r.Slowest-r.RoundTrip >= max((waited-r.RoundTrip)/2, minQueueDelay)
+}
+
+// A streak is a span of time in which writes kept finding an owner at its limit.
+type streak struct{ since, last time.Duration }
+
+// extend returns the streak after a further such write.
+func (s streak) extend(now time.Duration) streak {
+	if s.last == 0 || now-s.last > maxStreakGap {
+		return streak{since: now, last: now}
+	}
+	return streak{since: s.since, last: now}
+}
+
+// mayBeBurst reports whether the streak is too short to show a standing queue.
+func (s streak) mayBeBurst() bool { return s.last-s.since < maxBurstTime }
+
+// bulkWindow returns the cost of the bulk writes that may be under way to the owner. ownFraction is this coordinator's part
+// of all bulk writes.
+func (r Reading) bulkWindow(b Buffer, ownFraction float64) float64 {
+	queued := max(b.share(), ownFraction*maxBulkFill*float64(b.Bytes))
+	if isOnlyDistant := r.RoundTrip >= minDistance && r.Slowest < 2*r.RoundTrip+distantSlack; isOnlyDistant {
+		queued = math.Inf(1)
+	}
+	return min(queued, r.bufferLimit(b)) + r.storedIn(r.RoundTrip)
+}
+
+// delaysCallers reports whether the bulk writes under way keep other writes waiting at the owner for long.
+func (r Reading) delaysCallers() bool {
+	longest := r.latencyWith(maxBulkDelay)
+	return r.Slowest > longest && float64(r.Unanswered) > r.storedIn(longest)
+}
+
+// A bulkWait describes the owners of a waiting batch.
+type bulkWait struct {
+	owners int
+	// latencies holds the recent peak of each owner that is behind.
+	latencies []time.Duration
+}
+
+// isOver reports whether a batch must stop waiting. After half of its time it no longer waits for a minority. If most owners
+// are behind, sending it early would only overflow their buffers, so it waits for as long as it could still succeed.
+func (w bulkWait) isOver(waited, timeout time.Duration) bool {
+	if waited < timeout/2 {
+		return false
+	}
+	if 2*len(w.latencies) <= w.owners {
+		return true
+	}
+	return timeout-waited <= max(2*slices.Min(w.latencies), timeout/4)
+}
+
+// keepsHalfPace reports whether an owner is fast enough for bulk writes to wait for it.
+func keepsHalfPace(sent, storedInTime int64) bool { return 2*storedInTime >= sent }
+
+// nextHeldTime updates how much longer a Gate has held the quorums idle than they have worked. Zero means that they work at
+// least half of the time.
+//
+// A coordinator sees the quorums work only while its own batches wait. It misses their background work, and the batches
+// of other coordinators, so it scales the time that it sees.
+func nextHeldTime(held, elapsed time.Duration, isHolding bool, ownFraction float64) time.Duration {
+	if isHolding {
+		return min(held+elapsed, maxHeldTime)
+	}
+	scale := workPerWAL / max(ownFraction, minOwnFraction)
+	return max(held-time.Duration(scale*float64(min(elapsed, maxHeldTime))), 0)
+}
