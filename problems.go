@@ -133,7 +133,7 @@ func (db *DB) ownProblems(r *statusReport) []condition.Condition {
 		notReady = r.trouble
 	}
 	all := slices.Concat(db.inspect.ServingProblems(notReady), db.inspect.CertificateProblems(), db.configurationProblems(),
-		r.status.nodeProblems())
+		r.status.nodeProblems(), db.overloadProblems())
 	for i := range all {
 		all[i].Source = condition.Own
 	}
@@ -329,7 +329,7 @@ func (s Status) label(p Problem) string {
 	}
 	switch p.Condition {
 	case "grants", "links", "no-writes", "slow-disk", "archive", "archive-behind", "limit", "backlog", "flapping", "calls-slow",
-		"disk-errors", "files-deleted":
+		"disk-errors", "files-deleted", "overloaded":
 		return "warning"
 	}
 	return "advice"

@@ -70,9 +70,14 @@ func (s *scaler) measureLoads(ctx context.Context) (map[string][]nodeLoad, error
 }
 
 // proposeScaling proposes adding or removing a node, as the load trend t recommends. It fails if the cluster is
-// unstable, or if removing a node would overload the others.
+// unstable or overloaded, or if removing a node would overload the others.
 func (s *scaler) proposeScaling(ctx context.Context, nodes []nodeLoad, t *loadTrend) error {
 	status, err := s.db.Status(ctx)
+	if why := checkNotOverloaded(status); why != nil && t.want == stepLeave {
+		// Start a new trend, so that a pause between two peaks does not permit the removal.
+		delete(s.trends, nodes[0].DataCenter)
+		return why
+	}
 	if err == nil {
 		err = checkClusterStable(status, t.want)
 	}

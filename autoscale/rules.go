@@ -2,6 +2,7 @@ package autoscale
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -56,6 +57,17 @@ func checkClusterStable(s kvstore.Status, want scalingStep) error {
 	for _, m := range s.Members {
 		if want == stepLeave && !m.SafeToStop {
 			return fmt.Errorf("some keys have no quorum without %s", m.ID)
+		}
+	}
+	return nil
+}
+
+// checkNotOverloaded returns an error if a member has lately refused writes. Refused writes cause little load, so the metrics
+// of an overloaded cluster can be below their bands.
+func checkNotOverloaded(s kvstore.Status) error {
+	for _, p := range s.Problems {
+		if p.Condition == "overloaded" {
+			return errors.New("the cluster is overloaded, and refuses writes")
 		}
 	}
 	return nil
