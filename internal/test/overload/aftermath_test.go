@@ -1,0 +1,69 @@
+//go:build system || invariants
+
+package overload
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/kvtest"
+)
+
+// overflowOnce makes some writes fail, by sending far more than a WAL buffer holds through node 0.
+func overflowOnce(c *kvtest.Cluster) {
+	var calls tally
+	together(60, func(i int) {
+		calls.measure(func() error { return plainPut.write(ctx, node(c, 0), fmt.Sprint("spike/", i), value(i, 50_000)) })
+	})
+	require.NotEmpty(c.T, calls.failures)
+}
+
+// The bursts need a tenth of the volumes' throughput and a third of a WAL buffer.
+func TestSpikesRefuseNoBurstsBetweenThem(t *testing.T) {
+	setup{speed: equalVolumes(8e6)}.run(t, 1, func(c *kvtest.Cluster) {
+		var calls tally
+		for range 3 {
+			overflowOnce(c)
+			for range 8 {
+				time.Sleep(400 * time.Millisecond)
+				together(8, func(i int) {
+					calls.measure(func() error { return plainPut.write(ctx, node(c, 0), fmt.Sprint("doc/", i), value(i, 40_000)) })
+				})
+			}
+		}
+		require.NoError(c.T, calls.firstFailure())
+	})
+}
+
+// These callers keep half of a WAL buffer in flight, which is more than the limit after an overflow.
+func TestPatientCallersAreNotRefusedLongAfterASpike(t *testing.T) {
+	setup{speed: equalVolumes(8e6)}.run(t, 1, func(c *kvtest.Cluster) {
+		s := newService(c, plainPut, false)
+		s.timeout = time.Minute
+		overflowOnce(c)
+		s.saturate(60, 10*time.Second)
+		before := refusedWrites(c)
+		require.NoError(c.T, s.saturate(60, 3*time.Second).firstFailure())
+		require.Equal(c.T, before, refusedWrites(c))
+	})
+}
+
+func TestLoadIsNotRefusedLongAfterASpike(t *testing.T) {
+	setup{speed: equalVolumes(8e6)}.run(t, 1, func(c *kvtest.Cluster) {
+		overflowOnce(c)
+		l := load{workers: 4, batches: 100, keysPerBatch: 16, coordinators: 1}
+		var refusedAtFirst int
+		together(2, func(i int) {
+			if i == 0 {
+				c.T.Log(l.run(c))
+				return
+			}
+			time.Sleep(1500 * time.Millisecond)
+			refusedAtFirst = refusedWrites(c)
+		})
+		require.Equal(c.T, refusedAtFirst, refusedWrites(c))
+	})
+}

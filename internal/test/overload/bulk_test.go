@@ -1,0 +1,109 @@
+//go:build system || invariants
+
+package overload
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/kvtest"
+)
+
+// withSlowReplica returns a setup in which one volume has the given percentage of the others' speed.
+func withSlowReplica(nodes int, percent int64) setup {
+	speed := func(i int) int64 {
+		if i == 2 {
+			return 8e6 * percent / 100
+		}
+		return 8e6
+	}
+	return setup{nodes: nodes, speed: speed}
+}
+
+func TestLoadFollowsItsSlowestReplica(t *testing.T) {
+	for _, nodes := range effort.ChooseByLevel([]int{3}, []int{3, 9}, []int{3, 9}) {
+		for _, percent := range []int64{100, 70} {
+			t.Run(fmt.Sprintf("%dnodes-%dpercent", nodes, percent), func(t *testing.T) {
+				withSlowReplica(nodes, percent).run(t, 1, func(c *kvtest.Cluster) {
+					batches := nodes * effort.ChooseByLevel(50, 100, 200)
+					r := load{workers: 5 * nodes, batches: batches, keysPerBatch: 16, coordinators: nodes}.run(c)
+					c.T.Log(r)
+					require.NoError(c.T, r.batches.firstFailure())
+					require.NoError(c.T, r.small.firstFailure())
+					require.Zero(c.T, r.missed)
+					require.Less(c.T, r.small.percentile(99), 300*time.Millisecond)
+				})
+			})
+		}
+	}
+}
+
+// The buffers hold over half a second of the volumes' throughput, and a flush takes as long.
+func TestLoadDelaysOtherCallersLittleBesideLargeBuffers(t *testing.T) {
+	setup{speed: equalVolumes(32e6), writesBack: true, memory: 128 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		r := load{workers: 16, batches: effort.ChooseByLevel(120, 120, 300), keysPerBatch: 64, coordinators: 3}.run(c)
+		c.T.Log(r)
+		require.NoError(c.T, r.batches.firstFailure())
+		require.Less(c.T, r.small.percentile(90), 300*time.Millisecond)
+	})
+}
+
+// The workers' batches need longer than a timeout, so not all of them can succeed at their first attempt.
+func TestLoadWithTooManyWorkersFailsNoOtherCaller(t *testing.T) {
+	setup{}.run(t, 1, func(c *kvtest.Cluster) {
+		r := load{workers: 100, batches: 140, keysPerBatch: 16, coordinators: 3}.run(c)
+		require.NotEmpty(c.T, r.batches.failures)
+		for _, err := range r.batches.failures {
+			require.ErrorIs(c.T, err, kvstore.ErrOverloaded)
+			require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
+		}
+		require.NoError(c.T, r.small.firstFailure())
+		require.Zero(c.T, r.missed)
+	})
+}
+
+func TestLoadLeavesAMuchSlowerReplicaBehind(t *testing.T) {
+	l := load{workers: 15, batches: 200, keysPerBatch: 16, coordinators: 2}
+	var usual time.Duration
+	withSlowReplica(3, 100).run(t, 1, func(c *kvtest.Cluster) { usual = l.run(c).took })
+	withSlowReplica(3, 15).run(t, 1, func(c *kvtest.Cluster) {
+		r := l.run(c)
+		c.T.Log(usual, r)
+		require.NoError(c.T, r.batches.firstFailure())
+		require.Less(c.T, r.took, 2*usual)
+	})
+}
+
+// The coordinators store hints for the missing owner, which compete with the load for their WAL buffers.
+func TestLoadBesideAStoppedReplicaFailsNoOtherCaller(t *testing.T) {
+	setup{speed: equalVolumes(8e6)}.run(t, 1, func(c *kvtest.Cluster) {
+		c.Stop(2)
+		r := load{workers: 8, batches: 60, keysPerBatch: 16, coordinators: 2}.run(c)
+		require.NoError(c.T, r.batches.firstFailure())
+		require.NoError(c.T, r.small.firstFailure())
+	})
+}
+
+func TestHungReplicaHoldsALoadUpOnce(t *testing.T) {
+	setup{speed: equalVolumes(1e9)}.run(t, 1, func(c *kvtest.Cluster) {
+		c.SlowDisk(2, 5*time.Second)
+		var batches tally
+		l := load{keysPerBatch: 8}
+		small := beside(20*time.Millisecond, smallPut(c, 0), func() {
+			for n := range 80 {
+				l.applyUntilStored(node(c, 0), n, &batches)
+				time.Sleep(150 * time.Millisecond)
+			}
+		})
+		c.SlowDisk(2, 0)
+		require.NoError(c.T, batches.firstFailure())
+		require.Less(c.T, batches.percentile(100), 3*time.Second)
+		require.Less(c.T, batches.took[len(batches.took)-2], 20*time.Millisecond, "only the slowest batch has waited")
+		require.Less(c.T, small.percentile(100), 20*time.Millisecond, "single writes never wait")
+	})
+}
