@@ -1,5 +1,6 @@
 //go:build system || invariants
 
+// Package overload tests the flow control of writes, on simulated clusters whose volumes have a limited throughput.
 package overload
 
 import (

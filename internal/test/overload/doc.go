@@ -1,2 +1,0 @@
-// Package overload tests the flow control of writes, on simulated clusters whose volumes have a limited throughput.
-package overload
