@@ -1,3 +1,5 @@
+//go:build system || invariants
+
 package cart_test
 
 import (
