@@ -8,19 +8,25 @@ tags=-tags=invariants
 # pebblegozstd stops Pebble from compiling Zstandard from C.
 peer_tags=-tags=peers,dragonboat,pebblegozstd
 
-# This GOGC value makes the compiler, linker and analysers take a sixth less time, at the cost of more memory.
+# This GOGC value makes the analysers take a sixth less time, at the cost of more memory.
 tool_gc=400
 
 # These flags speed up the builds:
 # - DWARF and symbol tables are omitted, because CI uses no debugger and stack traces do not need them.
-# - -toolexec sets GOGC for the tools only, so the tests keep their own value.
+# - The compiler, linker and vet collect no garbage below 1 GiB. -toolexec sets this for them only, not for the tests.
 # - The go command runs one compiler per core, and each takes a sixth less time with a single thread.
 # - -trimpath lets clones in other directories, and builds of released versions, share the build cache.
 # - Large test and benchmark dependencies are not optimised, which would take longer than they run.
+# - Inlining is a third of the compile time. It is off for libraries and tests whose speed and allocations no test checks.
 if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
-	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false -ldflags=-s '-toolexec=env GOGC=$tool_gc GOMAXPROCS=1'"
+	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false -ldflags=-s '-toolexec=env GOGC=off GOMEMLIMIT=1GiB GOMAXPROCS=1'"
 	for library in github.com/{redis,cockroachdb,nats-io,lni,jackc} go.etcd.io; do
 		GOFLAGS+=" '-gcflags=$library/...=-N -l -dwarf=false'"
+	done
+	for packages in github.com/{aws,minio/minio-go,prometheus,rogpeppe,spf13} google.golang.org \
+		example.com/kvstore/{deploy,internal/{backup/archiver,cluster,inspect,repair,repair/move,store}/integration} \
+		example.com/kvstore/internal/test/{advicetest,power,soak,upgrade}; do
+		GOFLAGS+=" '-gcflags=$packages/...=-l -dwarf=false'"
 	done
 	export GOFLAGS
 fi

@@ -71,7 +71,7 @@ step_imports() {
 
 # step_cross only type-checks for other platforms, because a build would recompile the standard library for each.
 step_cross() {
-	show go run tools/crosscheck/main.go "${platforms[@]}"
+	GOGC=$tool_gc show go run tools/crosscheck/main.go "${platforms[@]}"
 }
 
 # step_crossbuild builds for all other platforms. `make torture` runs it.

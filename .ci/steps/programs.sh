@@ -29,7 +29,7 @@ step_install() {
 # step_alerts checks that each alert fires when it should, and not on a healthy cluster.
 step_alerts() {
 	show promtool check rules contrib/monitoring/alerts.yml
-	show promtool test rules contrib/monitoring/alerts_test.yml
+	GOGC=$tool_gc show promtool test rules contrib/monitoring/alerts_test.yml
 }
 
 # step_libraries tests Redis client libraries in three languages against three kvstore processes. It works in a copy,

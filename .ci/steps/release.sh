@@ -4,6 +4,7 @@
 # exported name of the store or a contrib module may be removed or changed incompatibly.
 step_released() {
 	local status=0 dir module changes flags
+	export GOGC=$tool_gc
 	make_work
 	mkdir "$work/released"
 	tools/released.sh "$work/released" || status=$?

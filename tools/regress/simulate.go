@@ -87,7 +87,7 @@ func buildSimulator(ctx context.Context, src sources, tree string) (simulator, e
 		return nil, err
 	}
 	program := filepath.Join(dir, "everyday.test")
-	if _, err := goTest(ctx, dir, "-c", "-ldflags=-w", "-o", program); err != nil {
+	if _, err := goTest(ctx, dir, "-c", "-ldflags=-s", "-o", program); err != nil {
 		return nil, err
 	}
 	return func(ctx context.Context, test string, seed uint64, timing int, report any) error {
