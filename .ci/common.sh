@@ -16,18 +16,11 @@ tool_gc=400
 # - The compiler, linker and vet collect no garbage below 1 GiB. -toolexec sets this for them only, not for the tests.
 # - The go command runs one compiler per core, and each takes a sixth less time with a single thread.
 # - -trimpath lets clones in other directories, and builds of released versions, share the build cache.
-# - Large test and benchmark dependencies are not optimised, which would take longer than they run.
-# - Inlining is a third of the compile time. It is off for libraries and tests whose speed and allocations no test checks.
+# - The Redis client is not optimised, which would take longer than it runs. Add no other pattern here, since each one
+#   slows every go command down.
 if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
 	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false -ldflags=-s '-toolexec=env GOGC=off GOMEMLIMIT=1GiB GOMAXPROCS=1'"
-	for library in github.com/{redis,cockroachdb,nats-io,lni,jackc} go.etcd.io; do
-		GOFLAGS+=" '-gcflags=$library/...=-N -l -dwarf=false'"
-	done
-	for packages in github.com/{aws,minio/minio-go,prometheus,rogpeppe,spf13} google.golang.org \
-		example.com/kvstore/{deploy,internal/{backup/archiver,cluster,inspect,repair,repair/move,store}/integration} \
-		example.com/kvstore/internal/test/{advicetest,power,soak,upgrade}; do
-		GOFLAGS+=" '-gcflags=$packages/...=-l -dwarf=false'"
-	done
+	GOFLAGS+=" '-gcflags=github.com/redis/...=-N -l -dwarf=false'"
 	export GOFLAGS
 fi
 
@@ -51,6 +44,15 @@ fi
 show() {
 	printf '+ %s\n' "$*"
 	"$@"
+}
+
+# with_unoptimised_peers runs the command $@ without optimising the other databases, which CI only analyses.
+with_unoptimised_peers() {
+	local library flags=$GOFLAGS
+	for library in github.com/{cockroachdb,nats-io,lni,jackc} go.etcd.io; do
+		flags+=" '-gcflags=$library/...=-N -l -dwarf=false'"
+	done
+	GOFLAGS=$flags "$@"
 }
 
 # modules lists the directories of the modules nested below this one.

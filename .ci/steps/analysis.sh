@@ -47,10 +47,12 @@ step_staticcheck() {
 	for module in $(modules); do
 		has_packages "$module" || continue
 		echo "in $module:"
-		if [[ $module == ./bench ]] && ! peers_changed; then
-			staticcheck_without_peers "$bin/staticcheck"
-		else
+		if [[ $module != ./bench ]]; then
 			(cd "$module" && show "$bin/staticcheck" "$peer_tags" ./...)
+		elif peers_changed; then
+			(cd "$module" && with_unoptimised_peers show "$bin/staticcheck" "$peer_tags" ./...)
+		else
+			staticcheck_without_peers "$bin/staticcheck"
 		fi
 	done
 }
