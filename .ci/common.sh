@@ -8,20 +8,19 @@ tags=-tags=invariants
 # pebblegozstd stops Pebble from compiling Zstandard from C.
 peer_tags=-tags=peers,dragonboat,pebblegozstd
 
-# This GOGC value makes the compiler, linker and analysers take a sixth less time, at the cost of more memory.
+# This GOGC value makes the analysers take a sixth less time, at the cost of more memory.
 tool_gc=400
 
 # These flags speed up the builds:
 # - DWARF and symbol tables are omitted, because CI uses no debugger and stack traces do not need them.
-# - -toolexec sets GOGC for the tools only, so the tests keep their own value.
+# - The compiler, linker and vet collect no garbage below 1 GiB. -toolexec sets this for them only, not for the tests.
 # - The go command runs one compiler per core, and each takes a sixth less time with a single thread.
 # - -trimpath lets clones in other directories, and builds of released versions, share the build cache.
-# - Large test and benchmark dependencies are not optimised, which would take longer than they run.
+# - The Redis client is not optimised, which would take longer than it runs. Add no other pattern here, since each one
+#   slows every go command down.
 if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
-	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false -ldflags=-s '-toolexec=env GOGC=$tool_gc GOMAXPROCS=1'"
-	for library in github.com/{redis,cockroachdb,nats-io,lni,jackc} go.etcd.io; do
-		GOFLAGS+=" '-gcflags=$library/...=-N -l -dwarf=false'"
-	done
+	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false -ldflags=-s '-toolexec=env GOGC=off GOMEMLIMIT=1GiB GOMAXPROCS=1'"
+	GOFLAGS+=" '-gcflags=github.com/redis/...=-N -l -dwarf=false'"
 	export GOFLAGS
 fi
 
@@ -45,6 +44,15 @@ fi
 show() {
 	printf '+ %s\n' "$*"
 	"$@"
+}
+
+# with_unoptimised_peers runs the command $@ without optimising the other databases, which CI only analyses.
+with_unoptimised_peers() {
+	local library flags=$GOFLAGS
+	for library in github.com/{cockroachdb,nats-io,lni,jackc} go.etcd.io; do
+		flags+=" '-gcflags=$library/...=-N -l -dwarf=false'"
+	done
+	GOFLAGS=$flags "$@"
 }
 
 # modules lists the directories of the modules nested below this one.

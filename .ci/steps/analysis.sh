@@ -47,10 +47,12 @@ step_staticcheck() {
 	for module in $(modules); do
 		has_packages "$module" || continue
 		echo "in $module:"
-		if [[ $module == ./bench ]] && ! peers_changed; then
-			staticcheck_without_peers "$bin/staticcheck"
-		else
+		if [[ $module != ./bench ]]; then
 			(cd "$module" && show "$bin/staticcheck" "$peer_tags" ./...)
+		elif peers_changed; then
+			(cd "$module" && with_unoptimised_peers show "$bin/staticcheck" "$peer_tags" ./...)
+		else
+			staticcheck_without_peers "$bin/staticcheck"
 		fi
 	done
 }
@@ -71,7 +73,7 @@ step_imports() {
 
 # step_cross only type-checks for other platforms, because a build would recompile the standard library for each.
 step_cross() {
-	show go run tools/crosscheck/main.go "${platforms[@]}"
+	GOGC=$tool_gc show go run tools/crosscheck/main.go "${platforms[@]}"
 }
 
 # step_crossbuild builds for all other platforms. `make torture` runs it.
