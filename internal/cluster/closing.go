@@ -30,7 +30,8 @@ func (c *closingPeers) setMembers(v *View) {
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
 		last, isKnown := c.mu.byUID[n.UID]
-		if !isKnown && !n.Local() {
+		// Left still describes the address's previous process while a connection to the next one is opening.
+		if !isKnown && !n.Local() && !n.Peer.Left() {
 			last.boot = n.Peer.Remote().Boot
 		}
 		byUID[n.UID] = last
