@@ -76,6 +76,8 @@ func (c *Coordinator) awaitClocksForBallot(ctx context.Context, found vclock.Set
 
 // awaitClocksForTTL waits for the comparison of the clocks if w would store a doubtful value, which would expire as
 // soon as the step is confirmed. It reports whether the value was doubtful.
+//
+// Any forwarded TTL is doubtful, since it may stand for an absolute expiry that the sender has converted after the step.
 func (c *Coordinator) awaitClocksForTTL(ctx context.Context, w *Write) (wasDoubtful bool) {
 	ttl := w.TTL
 	if w.Mutation != nil {
@@ -85,7 +87,11 @@ func (c *Coordinator) awaitClocksForTTL(ctx context.Context, w *Write) (wasDoubt
 		return false
 	}
 	step := c.cluster.ClockStep()
-	if step.IsZero() || !step.Spans(c.expiryUnixMillis(&Options{TTL: ttl})) || !w.needsMajority(c.cluster.View()) {
+	if step.IsZero() || !w.needsMajority(c.cluster.View()) {
+		return false
+	}
+	mayBeAbsolute := w.from != "" && w.Mutation == nil
+	if !mayBeAbsolute && !step.Spans(c.expiryUnixMillis(&Options{TTL: ttl})) {
 		return false
 	}
 	c.awaitClocksBriefly(ctx)
@@ -93,7 +99,7 @@ func (c *Coordinator) awaitClocksForTTL(ctx context.Context, w *Write) (wasDoubt
 }
 
 // AwaitClocksForNewExpiry waits for the comparison of the clocks after a step, unless the level is low. Call it before
-// computing a write's expiry time from NowForExpiry.
+// converting between a write's TTL and its expiry time.
 func (c *Coordinator) AwaitClocksForNewExpiry(ctx context.Context, key string, level Level) {
 	if !c.cluster.ClockStep().IsZero() && c.levelNeedsMajority(key, level) {
 		c.awaitClocksBriefly(ctx)

@@ -141,6 +141,9 @@ func (w *Write) ToForwardRequest() *replica.ForwardRequest {
 func (c *Coordinator) forwardToMember(
 	ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time,
 ) (recordAndVersion, error) {
+	if w.Expires != 0 && !w.Sloppy {
+		c.AwaitClocksForNewExpiry(ctx, w.Key, w.Level)
+	}
 	f := w.newQuorumFailure()
 	q := w.ToForwardRequest()
 	q.To = to.UID

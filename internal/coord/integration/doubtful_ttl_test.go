@@ -3,6 +3,7 @@
 package integration_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -135,5 +136,61 @@ func TestSimTTLFromAFailedDiskCountsFromAStepOfAllClocks(t *testing.T) {
 			return err
 		})
 		require.Greater(t, db(c, 4).Metrics().Forwards, before)
+	})
+}
+
+// A forwarded write carries its absolute expiry as a TTL, so both members must count from the same side of a step.
+func TestSimForwardedExpiryStaysAbsoluteAfterAStepOfAllClocks(t *testing.T) {
+	for _, isCausal := range []bool{false, true} {
+		for _, fastNode := range []int{0, 2} {
+			t.Run(fmt.Sprint("causal ", isCausal, ", fast node ", fastNode), func(t *testing.T) {
+				forwardExpiriesAfterSteps(t, isCausal, fastNode)
+			})
+		}
+	}
+}
+
+// forwardExpiriesAfterSteps writes through node 0, which is no owner and cannot write to its disk.
+func forwardExpiriesAfterSteps(t *testing.T, isCausal bool, fastNode int) {
+	o := &kvtest.Options{Nodes: 5, Distance: func(a, b int) time.Duration {
+		if a == fastNode || b == fastNode {
+			return time.Millisecond
+		}
+		return 30 * time.Millisecond
+	}}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		c.FailDisk(0, kvtest.DiskReadOnly)
+		_, _ = db(c, 0).Put(ctx, sim.KeyOwnedBy(db(c, 0), "n0"), nil) // The node notices the fault.
+		key := sim.KeyOwnedBy(db(c, 0), "n2", "n3", "n4")
+		putExpiring := func(at time.Time) {
+			opts := []kvstore.PutOption{kvstore.ExpiresAt(at)}
+			if isCausal {
+				opts = append(opts, kvstore.Replaces(kvstore.Version{}))
+			}
+			_, err := db(c, 0).Put(ctx, key, []byte("value"), opts...)
+			require.NoError(t, err)
+		}
+		var offset time.Duration
+		for _, delay := range []time.Duration{0, 5 * time.Millisecond, 50 * time.Millisecond} {
+			for _, lifetime := range []time.Duration{time.Minute, time.Hour + time.Minute, 3 * time.Hour} {
+				time.Sleep(10 * time.Second)
+				expiry := db(c, 0).Time().Add(lifetime)
+				require.NoError(t, db(c, 0).Delete(ctx, key)) // The put then needs no probe of the owner.
+				offset += time.Hour
+				stepAllClocks(c, offset)
+				if delay > 0 {
+					db(c, 2).Time() // The node notices the step, and compares the clocks.
+					time.Sleep(delay)
+				}
+				putExpiring(expiry)
+				time.Sleep(10 * time.Second)
+				it, err := db(c, 1).Get(ctx, key)
+				if lifetime < time.Hour {
+					assert.ErrorIs(t, err, kvstore.ErrNotFound, "after %v", delay)
+				} else {
+					assert.WithinDuration(t, expiry, it.Expires, time.Second, "after %v", delay)
+				}
+			}
+		}
 	})
 }
