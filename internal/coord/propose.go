@@ -63,6 +63,8 @@ type strongCall struct {
 	// blind means that the call's result does not depend on the key's old value. If a concurrent put overwrites the
 	// key, such a call can report success without knowing whether its own write was applied first.
 	blind bool
+	// staysCausal means that the call's write must replace only the values that the prepare has found.
+	staysCausal bool
 	// readOnly means that the call never proposes a new value.
 	readOnly bool
 	// causalRecord, if not nil, is a causal write that raced with a Paxos proposal. The call commits it under a

@@ -58,7 +58,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 		return change(held, now)
 	}
 	if path == ballotPath {
-		wrote, err = c.updateStrong(ctx, w, timed)
+		wrote, err = c.updateStrong(ctx, w, timed, 0)
 	} else {
 		wrote, err = c.updateCausal(ctx, w.Key, w.Options, timed)
 	}
@@ -88,6 +88,8 @@ type strongUpdate struct {
 	change UpdateFunc
 	simple bool // the Update function neither blocks nor modifies its input
 
+	maxReruns int
+
 	runs  int
 	shown []vclock.Sibling // the values that the Update function was last called with
 	write Write            // the write that the Update function last returned
@@ -101,7 +103,9 @@ type strongUpdate struct {
 
 // updateStrong performs a linearizable Update. It calls the change function between the Paxos prepare and accept
 // phases. A retry calls the function again only if the key has changed since the previous call.
-func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateFunc) (UpdateResult, error) {
+//
+// causalRuns is zero, except for a causal Update that takes a ballot after running its function that many times.
+func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateFunc, causalRuns int) (UpdateResult, error) {
 	if !c.life.Calls.TryEnter() {
 		return UpdateResult{}, errs.Closed
 	}
@@ -109,6 +113,8 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	u := strongUpdate{strongCall: c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline), change: change}
 	u.strongCall.decide = u.decideWrite
 	u.runsFunction = true
+	u.maxReruns = MaxReruns - causalRuns
+	u.staysCausal = causalRuns > 0
 	if w.Step != nil {
 		u.simple = w.Step.Simple
 		defer u.added.value.release()
@@ -183,7 +189,7 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 		if u.writeMayResurface && defences.LastRun {
 			return strongCallIntent{postpone: true}, nil
 		}
-		if u.runs > MaxReruns {
+		if u.runs > u.maxReruns {
 			return strongCallIntent{answer: errs.Conflict}, nil
 		}
 		if u.coord.life.Closing.Load() {
@@ -207,10 +213,10 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 		return strongCallIntent{}, u.failure.ErrorWithCause(errs.Closed)
 	case u.abort != nil:
 		return decideToWriteNoValue(prepared.Set, now, errAborted), nil
+	case deletes && u.staysCausal, deletes && u.write.Step != nil && u.write.Step.SparesUnseen:
+		return strongCallIntent{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true}}, nil
 	case deletes && len(alive) == 0 && u.write.Step == nil:
 		return decideToWriteNoValue(prepared.Set, now, nil), nil
-	case deletes && u.write.Step != nil && u.write.Step.SparesUnseen:
-		return strongCallIntent{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true}}, nil
 	case deletes:
 		return strongCallIntent{write: &deletion}, nil
 	}
@@ -228,7 +234,7 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 	if err != nil {
 		return strongCallIntent{}, u.failure.ErrorWithCause(errs.FromCRDTError(u.write.Key, err))
 	}
-	causal := needsCausalMerge(prepared.Set, alive, value.Value)
+	causal := u.staysCausal || needsCausalMerge(prepared.Set, alive, value.Value)
 	return strongCallIntent{write: &paxos.ProposedValue{Sibling: value, Causal: causal}}, nil
 }
 

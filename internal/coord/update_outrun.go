@@ -7,7 +7,6 @@ import (
 
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/coord/siblings"
-	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
 
@@ -29,26 +28,11 @@ func (u *causalUpdate) isOutrunByChanges() bool {
 	return u.lossesToChanges >= maxLossesToChanges && u.stored.IsZero()
 }
 
-// finishWithBallot performs the Update as a strong call that runs change at most runsLeft times.
-func (u *causalUpdate) finishWithBallot(ctx context.Context, change UpdateFunc, runsLeft int) (*UpdateResult, error) {
+// finishWithBallot performs the Update under a ballot, after the given number of runs of change.
+func (u *causalUpdate) finishWithBallot(ctx context.Context, change UpdateFunc, runs int) (*UpdateResult, error) {
 	u.unlockKey()
 	w := Write{Op: OpUpdate, Key: u.key, Options: u.options}
 	w.Level = u.coord.levelForSession(session.FromContext(ctx), u.key, w.Level)
-	var conflict error
-	wrote, err := u.coord.updateStrong(ctx, &w, func(held vclock.Set, now time.Time) (Write, error) {
-		if runsLeft == 0 {
-			conflict = &ConflictError{Key: u.key, Held: replica.FromSet(held), At: now}
-			return Write{}, conflict
-		}
-		runsLeft--
-		next, err := change(held, now)
-		if next.Op == OpDelete {
-			next.Step = &Step{SparesUnseen: true} // The delete stays causal.
-		}
-		return next, err
-	})
-	if _, isAborted := err.(UpdateFuncError); isAborted && conflict != nil {
-		return nil, conflict
-	}
+	wrote, err := u.coord.updateStrong(ctx, &w, change, runs)
 	return &wrote, err
 }

@@ -160,6 +160,66 @@ func TestSimOutrunUpdateDeletesOnlyWhatItHasRead(t *testing.T) {
 	})
 }
 
+// outrunBesideUnseenPut has an Update take a ballot, while a node that is cut off holds a put at One. The Update's
+// function calls during with the number of its run, and returns text. The put must survive.
+func outrunBesideUnseenPut(t *testing.T, c *kvtest.Cluster, during func(run int), after func()) {
+	warmUpBallots(t, c)
+	c.Partition([]int{2})
+	time.Sleep(15 * time.Second)
+	put(t, db(c, 2), "key", "unseen", kvstore.One)
+	runs := 0
+	_, err := db(c, 0).Update(ctx, "key", func(kvstore.Item) ([]byte, error) {
+		runs++
+		if runs <= 2 {
+			require.NoError(t, db(c, 1).Counter("key").Add(ctx, 1))
+		}
+		during(runs)
+		return []byte("updated"), nil
+	})
+	after()
+	require.NoError(t, err)
+	require.Greater(t, runs, 3)
+	c.Heal()
+	c.Settle()
+	merged, err := db(c, 0).Get(ctx, "key", kvstore.All)
+	require.NoError(t, err)
+	require.Contains(t, string(merged.Value), "updated")
+	require.Contains(t, string(merged.Value), "unseen")
+}
+
+func TestSimOutrunUpdateOfTextReplacesOnlyWhatItHasRead(t *testing.T) {
+	sim.RunWhenReady(t, concatenatingCluster(3*time.Millisecond), func(t *testing.T, c *kvtest.Cluster) {
+		outrunBesideUnseenPut(t, c, func(run int) {
+			if run == 3 {
+				put(t, db(c, 1), "key", "text")
+			}
+		}, func() {})
+	})
+}
+
+// Each prepare finds a causal put that is not yet chosen.
+func TestSimOutrunUpdateAmongPutsReplacesOnlyWhatItHasRead(t *testing.T) {
+	sim.RunWhenReady(t, concatenatingCluster(3*time.Millisecond), func(t *testing.T, c *kvtest.Cluster) {
+		counter := encodeCounter(t, vclock.History{}, paxos.WriteIDForBallot(1), 1)
+		var done atomic.Bool
+		var putting sync.WaitGroup
+		keepPutting := func() {
+			for !done.Load() {
+				_, _ = db(c, 1).Put(ctx, "key", counter, kvstore.One) // Only the Update's outcome matters.
+				time.Sleep(2 * time.Millisecond)
+			}
+		}
+		outrunBesideUnseenPut(t, c, func(run int) {
+			if run == 2 {
+				putting.Go(keepPutting)
+			}
+		}, func() {
+			done.Store(true)
+			putting.Wait()
+		})
+	})
+}
+
 func TestSimOutrunUpdateKeepsItsLimitOfRuns(t *testing.T) {
 	sim.RunWhenReady(t, concatenatingCluster(3*time.Millisecond), func(t *testing.T, c *kvtest.Cluster) {
 		warmUpBallots(t, c)
