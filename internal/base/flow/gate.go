@@ -46,8 +46,8 @@ type Gate struct {
 type bulkState struct {
 	meter   Meter
 	ignored bool
-	// storedAt is when the owner last stored a batch.
-	storedAt time.Duration
+	// storedAt is when the owner last stored a batch, and busySince when it last got one while it had none.
+	storedAt, busySince time.Duration
 	// sent and stored count the cost of the owner's batches since reviewedAt. Late answers do not count as stored.
 	sent, stored int64
 	reviewedAt   time.Duration
@@ -97,7 +97,7 @@ func (g *Gate) Enter(ctx context.Context, b *Batch, deadline time.Time) {
 			w := g.reviewWaitLocked(b, now)
 			if ctx.Err() != nil || w.isOver(now-b.arrivedAt, timeout) {
 				g.waiting = slices.Delete(g.waiting, i, i+1)
-				g.admitLocked(b)
+				g.admitLocked(b, now)
 				return
 			}
 			for i := range b.Parts {
@@ -197,12 +197,12 @@ func (g *Gate) admitWaitingLocked(now time.Duration) {
 			continue
 		}
 		g.waiting = slices.Delete(g.waiting, i, i+1)
-		g.admitLocked(b)
+		g.admitLocked(b, now)
 	}
 }
 
 // findObstaclesLocked returns the owners for which b must wait, given those that earlier batches await. It begins to ignore
-// an owner that has held the quorums up for too long.
+// an owner that hangs, or has held the quorums up for too long.
 func (g *Gate) findObstaclesLocked(b *Batch, awaited []*Owner, now time.Duration) (obstacles []*Owner) {
 	var delaying []*Owner
 	for _, p := range b.Parts {
@@ -213,7 +213,7 @@ func (g *Gate) findObstaclesLocked(b *Batch, awaited []*Owner, now time.Duration
 		case slices.Contains(awaited, p.Owner):
 			obstacles = append(obstacles, p.Owner)
 		case p.Owner.bulk.ignored, g.fitsLocked(p, b.Buffer, now):
-		case g.held == maxHeldTime && g.working == 0:
+		case g.held == maxHeldTime && g.working == 0, b.isHung(p, now):
 			p.Owner.bulk.restartReview(now, true)
 		default:
 			obstacles = append(obstacles, p.Owner)
@@ -228,6 +228,28 @@ func (g *Gate) findObstaclesLocked(b *Batch, awaited []*Owner, now time.Duration
 
 func (p Part) read(now time.Duration) Reading { return p.Owner.bulk.meter.Read(now, p.RoundTrip) }
 
+func (p Part) progress(now time.Duration) progress {
+	r := p.read(now)
+	if r.Unanswered == 0 {
+		return progress{slowest: r.Slowest}
+	}
+	return progress{silence: now - max(p.Owner.bulk.storedAt, p.Owner.bulk.busySince), slowest: r.Slowest}
+}
+
+// isHung reports whether the owner of p hangs. The held time cannot show that while other batches await the same owner for
+// their level, because those count as working.
+func (b *Batch) isHung(p Part, now time.Duration) bool {
+	own := p.progress(now)
+	if own.silence < maxHeldTime {
+		return false
+	}
+	owners := make([]progress, len(b.Parts))
+	for i := range b.Parts {
+		owners[i] = b.Parts[i].progress(now)
+	}
+	return own.isHungAmong(owners)
+}
+
 // fitsLocked reports whether p fits into its owner's window.
 func (g *Gate) fitsLocked(p Part, b Buffer, now time.Duration) bool {
 	r := p.read(now)
@@ -236,8 +258,11 @@ func (g *Gate) fitsLocked(p Part, b Buffer, now time.Duration) bool {
 	return r.Unanswered == 0 || float64(r.Unanswered+p.Cost) <= r.bulkWindow(b, ownFraction)
 }
 
-func (g *Gate) admitLocked(b *Batch) {
+func (g *Gate) admitLocked(b *Batch, now time.Duration) {
 	for _, p := range b.Parts {
+		if p.read(now).Unanswered == 0 {
+			p.Owner.bulk.busySince = now
+		}
 		p.Owner.bulk.meter.Charge(p.Cost)
 		p.Owner.bulk.sent += p.Cost
 	}

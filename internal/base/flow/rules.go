@@ -43,6 +43,8 @@ const (
 	minDistance = 10 * time.Millisecond
 	// distantSlack is the latency, beyond two round trips, up to which a distant owner counts as keeping up.
 	distantSlack = 50 * time.Millisecond
+	// hungFactor is how many times the latency of the other owners a silence must last, so that large batches do not look like a hang.
+	hungFactor = 4
 )
 
 // A Reading is what a coordinator knows about one owner.
@@ -148,6 +150,23 @@ func (w bulkWait) isOver(waited, timeout time.Duration) bool {
 		return true
 	}
 	return timeout-waited <= max(2*slices.Min(w.latencies), timeout/4)
+}
+
+// A progress describes how an owner answers bulk writes.
+type progress struct {
+	// silence is how long the owner has had batches without storing one, and slowest is its recent peak latency.
+	silence, slowest time.Duration
+}
+
+// isHungAmong reports whether the owner has long been silent, although half of a batch's owners answer much sooner.
+func (p progress) isHungAmong(owners []progress) bool {
+	prompt := 0
+	for _, o := range owners {
+		if hungFactor*max(o.silence, o.slowest) < p.silence {
+			prompt++
+		}
+	}
+	return p.silence >= maxHeldTime && 2*prompt >= len(owners)
 }
 
 // keepsHalfPace reports whether an owner is fast enough for bulk writes to wait for it.

@@ -181,3 +181,23 @@ func TestNextHeldTime(t *testing.T) {
 		require.Equal(t, test.want, nextHeldTime(time.Second, test.elapsed, test.isHolding, test.ownFraction), test.name)
 	}
 }
+
+func TestIsHungAmong(t *testing.T) {
+	quick := progress{slowest: 10 * ms}
+	silent := progress{silence: maxHeldTime}
+	for _, test := range []struct {
+		name string
+		// The first owner is the one in question.
+		owners []progress
+		want   bool
+	}{
+		{"one of three", []progress{silent, quick, quick}, true},
+		{"one of two", []progress{silent, quick}, true},
+		{"a short stall", []progress{{silence: time.Second}, quick, quick}, false},
+		{"the only owner", []progress{silent}, false},
+		{"most owners", []progress{silent, silent, quick}, false},
+		{"large batches", []progress{silent, {slowest: time.Second}, {slowest: time.Second}}, false},
+	} {
+		require.Equal(t, test.want, test.owners[0].isHungAmong(test.owners), test.name)
+	}
+}

@@ -3,6 +3,7 @@
 package overload
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -105,5 +106,30 @@ func TestHungReplicaHoldsALoadUpOnce(t *testing.T) {
 		require.Less(c.T, batches.percentile(100), 3*time.Second)
 		require.Less(c.T, batches.took[len(batches.took)-2], 20*time.Millisecond, "only the slowest batch has waited")
 		require.Less(c.T, small.percentile(100), 20*time.Millisecond, "single writes never wait")
+	})
+}
+
+// The batch at All awaits the hung owner for its whole timeout, so the coordinator never sees idle quorums.
+func TestHungReplicaIsLeftBehindBesideABatchAtAll(t *testing.T) {
+	setup{speed: equalVolumes(1e9)}.run(t, 1, func(c *kvtest.Cluster) {
+		c.FailDisk(2, kvtest.DiskHung)
+		atAll := func(int) error {
+			limited, cancel := context.WithTimeout(ctx, 8*time.Second)
+			defer cancel()
+			var b kvstore.Batch
+			b.Put("a", value(0, 10_000))
+			b.Put("b", value(1, 10_000))
+			return node(c, 0).Apply(limited, &b, kvstore.All)
+		}
+		var batches tally
+		beside(3*time.Second, atAll, func() {
+			for n := range 20 {
+				load{keysPerBatch: 16}.applyUntilStored(node(c, 0), n, &batches)
+			}
+		})
+		c.FailDisk(2, kvtest.DiskHealthy)
+		require.NoError(c.T, batches.firstFailure())
+		require.Less(c.T, batches.percentile(100), 3*time.Second)
+		require.Less(c.T, batches.percentile(90), 20*time.Millisecond)
 	})
 }
