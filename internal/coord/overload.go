@@ -58,9 +58,16 @@ func (c *Coordinator) isOverloaded() bool {
 	return until != 0
 }
 
-// walBuffer describes the WAL buffer of an owner, assuming that it has as much memory as this node.
+// walBuffer describes the WAL buffer of an owner, assuming that it has as much memory as this node. Standbys and proxies get no
+// share of their own, because any number of them may be idle.
 func (c *Coordinator) walBuffer(v *cluster.View) flow.Buffer {
-	return flow.Buffer{Bytes: int64(c.store.WALBufferBytes()), Coordinators: len(v.Nodes)}
+	storing := 0
+	for i := range v.Members {
+		if v.Members[i].Weight > 0 {
+			storing++
+		}
+	}
+	return flow.Buffer{Bytes: int64(c.store.WALBufferBytes()), Coordinators: max(storing, 1)}
 }
 
 // admitWrite refuses w if too few owners can take it for its level. Once admitted, a write is never refused.
@@ -92,8 +99,9 @@ func (c *Coordinator) admitWriteDuringOverload(w *Write, deadline time.Time) ([]
 	}
 	now := c.uptime()
 	timeLeft := deadline.Sub(c.started) - now
+	buffer := c.walBuffer(v)
 	isBehind := func(t cluster.Target) bool {
-		return !t.Health.Flow.Writes.CanTake(now, t.RoundTrip(), timeLeft, c.walBuffer(v))
+		return !t.Health.Flow.Writes.CanTake(now, t.RoundTrip(), timeLeft, buffer)
 	}
 	if err := c.refuseIfTooManyAreBehind(targets, need, f, isBehind); err != nil {
 		c.overload.beginOrProlong(now)

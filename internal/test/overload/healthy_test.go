@@ -130,3 +130,19 @@ func TestPipelinesAreAsFastAsSingleWrites(t *testing.T) {
 		require.LessOrEqual(c.T, r.batches.percentile(50), r.small.percentile(100)+time.Millisecond)
 	})
 }
+
+// One spike overflows the WAL buffers. The calls after it are far below the capacity.
+func TestIdleProxiesLowerNoLimit(t *testing.T) {
+	configure := func(i int, o *kvstore.Options) { o.Proxy = i >= 3 }
+	setup{nodes: 12, speed: equalVolumes(30e6), configure: configure}.run(t, 1, func(c *kvtest.Cluster) {
+		slowAllDisks(c, 20*time.Millisecond)
+		s := newService(c, plainPut, false)
+		s.tries = 1
+		s.stores = s.stores[:1]
+		var spike tally
+		together(400, func(int) { spike.measure(s.call) })
+		require.NotEmpty(c.T, spike.failures)
+		calls := beside(7*time.Millisecond, func(int) error { return s.call() }, func() { time.Sleep(2 * time.Second) })
+		require.GreaterOrEqual(c.T, calls.percentServed(), 98)
+	})
+}
