@@ -97,7 +97,7 @@ func (c *Coordinator) recordBatchAnswer(s *ownerBatch) {
 	took := run.Since(s.sent)
 	switch {
 	case s.cost > 0:
-		recordOwnerAnswer(s.to, s.cost, s.sent.Sub(c.started), took, err)
+		recordOwnerAnswer(s.to, len(s.slots), s.cost, s.sent.Sub(c.started), took, err)
 	case s.bulkPart.Owner != nil:
 		c.bulk.Release(s.bulkPart, flow.Answer{Stored: wasStored(err), Overflowed: errors.Is(err, errs.Overloaded), Took: took})
 	}

@@ -99,9 +99,10 @@ func (c *Coordinator) admitWriteDuringOverload(w *Write, deadline time.Time) ([]
 	}
 	now := c.uptime()
 	timeLeft := deadline.Sub(c.started) - now
+	cost := c.expectedCost(w)
 	buffer := c.walBuffer(v)
 	isBehind := func(t cluster.Target) bool {
-		return !t.Health.Flow.Writes.CanTake(now, t.RoundTrip(), timeLeft, buffer)
+		return !t.Health.Flow.Writes.CanTake(now, t.RoundTrip(), timeLeft, cost, buffer)
 	}
 	if err := c.refuseIfTooManyAreBehind(targets, need, f, isBehind); err != nil {
 		c.overload.beginOrProlong(now)
@@ -141,16 +142,13 @@ func (c *Coordinator) admitAndReserveWrite(w *Write, deadline time.Time) (releas
 	if err != nil {
 		return nil, err
 	}
-	cost := w.cost()
-	if w.Op == OpUpdate || w.Touch {
-		cost = max(cost, c.overload.recordCost.Load())
-	}
+	cost := c.expectedCost(w)
 	for _, t := range targets {
-		t.Health.Flow.Writes.Charge(cost)
+		t.Health.Flow.Writes.Charge(1, cost)
 	}
 	discharge := sync.OnceFunc(func() {
 		for _, t := range targets {
-			t.Health.Flow.Writes.Discharge(cost)
+			t.Health.Flow.Writes.Discharge(1, cost)
 		}
 	})
 	if c.writePathOf(w) == causalPath {
@@ -165,6 +163,14 @@ func (c *Coordinator) admitAndReserveWrite(w *Write, deadline time.Time) (releas
 
 func (w *Write) cost() int64 { return flow.Cost(len(w.Key), len(w.Value)) }
 
+// expectedCost estimates the cost of the record that w will send.
+func (c *Coordinator) expectedCost(w *Write) int64 {
+	if w.Op == OpUpdate || w.Touch {
+		return max(w.cost(), c.overload.recordCost.Load())
+	}
+	return w.cost()
+}
+
 // mayKeepOrReleaseLock reports whether w has the form of a lock's renewal or release. Refusing it would cost the holder its
 // lock, or keep the next one waiting. Redis's lock libraries use scripts for both.
 func (w *Write) mayKeepOrReleaseLock() bool {
@@ -175,9 +181,9 @@ func (w *Write) mayKeepOrReleaseLock() bool {
 }
 
 // recordOwnerAnswer updates an owner's meter with its answer to writes that were charged at the uptime sent.
-func recordOwnerAnswer(owner *cluster.Node, cost int64, sent, took time.Duration, err error) {
+func recordOwnerAnswer(owner *cluster.Node, writes int, cost int64, sent, took time.Duration, err error) {
 	m := &owner.Health.Flow.Writes
-	m.Discharge(cost)
+	m.Discharge(writes, cost)
 	switch {
 	case wasStored(err):
 		m.RecordStored(sent+took, cost, took)

@@ -120,7 +120,7 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, batches o
 		s.request.Epoch = v.Number
 		s.request.Stamp = c.store.Clock.TimestampForMessage()
 		if s.cost > 0 {
-			s.to.Health.Flow.Writes.Charge(s.cost)
+			s.to.Health.Flow.Writes.Charge(len(s.slots), s.cost)
 		}
 	}
 	for left := slices.Clone(batches); len(left) > 0; {

@@ -184,7 +184,7 @@ func (c *writeCall) chargeTargets(q *replica.Request) {
 	c.cost = flow.Cost(len(q.Key), len(q.Record.Value))
 	c.sentAt = c.local.Began.Sub(c.coord.started)
 	for i := range c.targets {
-		c.recipient(i).Health.Flow.Writes.Charge(c.cost)
+		c.recipient(i).Health.Flow.Writes.Charge(1, c.cost)
 	}
 	if o := &c.coord.overload; o.until.Load() != 0 {
 		o.recordCost.Store(c.cost)
@@ -337,7 +337,7 @@ func (c *writeCall) onLocalWriteDone(logErr error) {
 func (c *writeCall) recordAnswer(targetIndex int, a writeReply) {
 	c.mu.Lock()
 	c.tally.recordAnswer(targetIndex, a)
-	recordOwnerAnswer(c.recipient(targetIndex), c.cost, c.sentAt, c.tally.answers[targetIndex].Took, a.err)
+	recordOwnerAnswer(c.recipient(targetIndex), 1, c.cost, c.sentAt, c.tally.answers[targetIndex].Took, a.err)
 	if c.inBacklog {
 		c.updateReplicationBacklogLocked(a)
 	} else if c.waiting {

@@ -136,7 +136,7 @@ type Answer struct {
 func (g *Gate) Release(p Part, a Answer) {
 	g.update(func(now time.Duration) {
 		s := &p.Owner.bulk
-		s.meter.Discharge(p.Cost)
+		s.meter.Discharge(1, p.Cost)
 		if a.Stored {
 			g.own += float64(p.Cost) / float64(max(p.siblings, 1))
 			s.meter.RecordStored(now, p.Cost, a.Took)
@@ -263,7 +263,7 @@ func (g *Gate) admitLocked(b *Batch, now time.Duration) {
 		if p.read(now).Unanswered == 0 {
 			p.Owner.bulk.busySince = now
 		}
-		p.Owner.bulk.meter.Charge(p.Cost)
+		p.Owner.bulk.meter.Charge(1, p.Cost)
 		p.Owner.bulk.sent += p.Cost
 	}
 	g.working++

@@ -28,7 +28,8 @@ func BatchCost(writes, messageBytes int) int64 { return int64(messageBytes + wri
 // A Meter measures the writes that this node sends to one owner. It takes no lock, and tolerates losing one of two
 // concurrent updates of its averages. The zero value is ready to use.
 type Meter struct {
-	unanswered atomic.Int64
+	// unanswered is the cost of the writes under way, and writes is their number.
+	unanswered, writes atomic.Int64
 	// stored sums the acknowledged bytes, and slowest is their highest latency. Both decay.
 	stored, slowest atomic.Int64
 	decayedAt       atomic.Int64
@@ -39,11 +40,14 @@ type Meter struct {
 	fullSince, fullAt atomic.Int64
 }
 
-// Charge counts bytes as unanswered.
-func (m *Meter) Charge(bytes int64) { m.unanswered.Add(bytes) }
+// Charge counts writes with the given total cost as unanswered.
+func (m *Meter) Charge(writes int, cost int64) {
+	m.writes.Add(int64(writes))
+	m.unanswered.Add(cost)
+}
 
 // Discharge undoes Charge.
-func (m *Meter) Discharge(bytes int64) { m.unanswered.Add(-bytes) }
+func (m *Meter) Discharge(writes int, cost int64) { m.Charge(-writes, -cost) }
 
 // RecordStored records that the owner has acknowledged bytes after the given latency.
 func (m *Meter) RecordStored(now time.Duration, bytes int64, took time.Duration) {
@@ -71,9 +75,11 @@ func (m *Meter) RecordTimeout(now, waited, roundTrip time.Duration) (overloaded 
 	return true
 }
 
-// CanTake reports whether a further write should be sent to the owner during an overload.
-func (m *Meter) CanTake(now, roundTrip, timeLeft time.Duration, b Buffer) bool {
-	if m.Read(now, roundTrip).hasRoom(timeLeft, b) {
+// CanTake reports whether a further write of the given cost should be sent to the owner during an overload.
+func (m *Meter) CanTake(now, roundTrip, timeLeft time.Duration, cost int64, b Buffer) bool {
+	r := m.Read(now, roundTrip)
+	r.Unanswered = backlogFor(cost, m.writes.Load(), r.Unanswered)
+	if r.hasRoom(timeLeft, b) {
 		return true
 	}
 	before := streak{since: time.Duration(m.fullSince.Load()), last: time.Duration(m.fullAt.Load())}

@@ -21,6 +21,8 @@ const (
 	relaxTime = 4 * time.Second
 	// minBacklog is what an owner may have unanswered however slow it is, so that its rate can recover from zero.
 	minBacklog = 64 << 10
+	// maxCostRatio is how many times a write's own cost the writes under way count against it, at most.
+	maxCostRatio = 4
 	// forgetAfter is the time after which a failure sets no limit at all.
 	forgetAfter = 30 * time.Second
 	// maxStreakGap is the pause after which an owner's queue is assumed to have drained.
@@ -87,6 +89,12 @@ func (r Reading) hasRoom(timeLeft time.Duration, b Buffer) bool {
 	inTime := max(r.storedIn(r.latencyWith((timeLeft-r.RoundTrip)/timeLeftDivisor)), minBacklog)
 	inBuffer := r.bufferLimit(b)/shareDivisor + r.storedIn(r.RoundTrip)
 	return float64(r.Unanswered) < min(inTime, inBuffer)
+}
+
+// backlogFor returns the part of the unanswered cost that counts against a further write. A few large values would otherwise
+// cause the refusal of all small writes, which frees almost nothing.
+func backlogFor(cost, unansweredWrites, unansweredCost int64) int64 {
+	return min(unansweredCost, unansweredWrites*maxCostRatio*cost)
 }
 
 // bufferLimit returns the cost that may wait in the owner's buffer. There is no limit unless the buffer has overflowed.

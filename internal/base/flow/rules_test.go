@@ -201,3 +201,17 @@ func TestIsHungAmong(t *testing.T) {
 		require.Equal(t, test.want, test.owners[0].isHungAmong(test.owners), test.name)
 	}
 }
+
+func TestBacklogFor(t *testing.T) {
+	for _, test := range []struct {
+		name                           string
+		cost, writes, unanswered, want int64
+	}{
+		{"equal writes", 8 * kB, 10, 80 * kB, 80 * kB},
+		{"a large write among small ones", 1000 * kB, 10, 80 * kB, 80 * kB},
+		{"a small write among large ones", kB, 2, 2000 * kB, 8 * kB},
+		{"many small writes beside a large one", kB, 100, 1100 * kB, 400 * kB},
+	} {
+		require.Equal(t, test.want, backlogFor(test.cost, test.writes, test.unanswered), test.name)
+	}
+}

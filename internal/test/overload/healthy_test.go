@@ -146,3 +146,20 @@ func TestIdleProxiesLowerNoLimit(t *testing.T) {
 		require.GreaterOrEqual(c.T, calls.percentServed(), 98)
 	})
 }
+
+// Each large value alone exceeds the limit that follows an overflow.
+func TestLargeValuesCauseNoRefusalOfSmallWrites(t *testing.T) {
+	setup{speed: equalVolumes(10e6)}.run(t, 1, func(c *kvtest.Cluster) {
+		small := beside(20*time.Millisecond, smallPut(c, 0), func() {
+			together(6, func(w int) {
+				for i := range 20 {
+					if plainPut.write(ctx, node(c, w), fmt.Sprint("large/", w, "/", i), value(20*w+i, 256<<10)) != nil {
+						time.Sleep(50 * time.Millisecond)
+					}
+				}
+			})
+		})
+		require.Positive(c.T, refusedWrites(c), "large values are refused")
+		require.GreaterOrEqual(c.T, small.percentServed(), 80)
+	})
+}
