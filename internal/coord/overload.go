@@ -58,16 +58,15 @@ func (c *Coordinator) isOverloaded() bool {
 	return until != 0
 }
 
-// walBuffer describes the WAL buffer of an owner, assuming that it has as much memory as this node. Standbys and proxies get no
-// share of their own, because any number of them may be idle.
+// walBuffer describes the WAL buffer of an owner, assuming that it has as much memory as this node.
 func (c *Coordinator) walBuffer(v *cluster.View) flow.Buffer {
-	storing := 0
+	b := flow.Buffer{Bytes: int64(c.store.WALBufferBytes()), Coordinators: len(v.Nodes)}
 	for i := range v.Members {
-		if v.Members[i].Weight > 0 {
-			storing++
+		if v.Members[i].Weight == 0 {
+			b.Standbys++
 		}
 	}
-	return flow.Buffer{Bytes: int64(c.store.WALBufferBytes()), Coordinators: max(storing, 1)}
+	return b
 }
 
 // admitWrite refuses w if too few owners can take it for its level. Once admitted, a write is never refused.

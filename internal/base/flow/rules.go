@@ -64,6 +64,8 @@ type Reading struct {
 type Buffer struct {
 	Bytes        int64
 	Coordinators int
+	// Standbys is the number of coordinators that store no data.
+	Standbys int
 }
 
 // share returns one coordinator's part of the buffer. The rest is left for repairs and for writes that exceed a limit.
@@ -87,8 +89,16 @@ func (r Reading) hasRoom(timeLeft time.Duration, b Buffer) bool {
 		return true
 	}
 	inTime := max(r.storedIn(r.latencyWith((timeLeft-r.RoundTrip)/timeLeftDivisor)), minBacklog)
-	inBuffer := r.bufferLimit(b)/shareDivisor + r.storedIn(r.RoundTrip)
+	inBuffer := r.queueLimit(b) + r.storedIn(r.RoundTrip)
 	return float64(r.Unanswered) < min(inTime, inBuffer)
+}
+
+// queueLimit returns the cost of the single writes that may wait in the owner's buffer. Any number of standbys may be idle, so
+// writes that meet no queue may use their shares too.
+func (r Reading) queueLimit(b Buffer) float64 {
+	withoutStandbys := Buffer{Bytes: b.Bytes, Coordinators: max(b.Coordinators-b.Standbys, 1)}
+	unqueued := min(r.storedIn(r.latencyWith(0)-r.RoundTrip), r.bufferLimit(withoutStandbys)/shareDivisor)
+	return max(r.bufferLimit(b)/shareDivisor, unqueued)
 }
 
 // backlogFor returns the part of the unanswered cost that counts against a further write. A few large values would otherwise

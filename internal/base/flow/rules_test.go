@@ -215,3 +215,18 @@ func TestBacklogFor(t *testing.T) {
 		require.Equal(t, test.want, backlogFor(test.cost, test.writes, test.unanswered), test.name)
 	}
 }
+
+func TestQueueLimitBesideStandbys(t *testing.T) {
+	shared := Buffer{Bytes: buffer.Bytes, Coordinators: 30, Standbys: 27}
+	for _, test := range []struct {
+		name string
+		sync time.Duration
+		want float64
+	}{
+		{"a queue gets only its own share", ms, 10 * kB},
+		{"writes that only await their sync get more", 20 * ms, 60 * kB},
+		{"but no more than without standbys", time.Second, 100 * kB},
+	} {
+		require.InDelta(t, test.want, readingOf(overflowed(0), syncs(test.sync)).queueLimit(shared), 1, test.name)
+	}
+}
