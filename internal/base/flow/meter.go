@@ -78,7 +78,7 @@ func (m *Meter) RecordTimeout(now, waited, roundTrip time.Duration) (overloaded 
 // CanTake reports whether a further write of the given cost should be sent to the owner during an overload.
 func (m *Meter) CanTake(now, roundTrip, timeLeft time.Duration, cost int64, b Buffer) bool {
 	r := m.Read(now, roundTrip)
-	r.Unanswered = backlogFor(cost, m.writes.Load(), r.Unanswered)
+	r.Unanswered = r.backlogFor(cost, m.writes.Load(), timeLeft)
 	if r.hasRoom(timeLeft, b) {
 		return true
 	}

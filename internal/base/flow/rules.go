@@ -103,8 +103,11 @@ func (r Reading) queueLimit(b Buffer) float64 {
 
 // backlogFor returns the part of the unanswered cost that counts against a further write. A few large values would otherwise
 // cause the refusal of all small writes, which frees almost nothing.
-func backlogFor(cost, unansweredWrites, unansweredCost int64) int64 {
-	return min(unansweredCost, unansweredWrites*maxCostRatio*cost)
+func (r Reading) backlogFor(cost, unansweredWrites int64, timeLeft time.Duration) int64 {
+	if wouldTimeOut := float64(r.Unanswered) > r.storedIn(timeLeft); wouldTimeOut {
+		return r.Unanswered
+	}
+	return min(r.Unanswered, unansweredWrites*maxCostRatio*cost)
 }
 
 // bufferLimit returns the cost that may wait in the owner's buffer. There is no limit unless the buffer has overflowed.

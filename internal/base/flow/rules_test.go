@@ -211,8 +211,9 @@ func TestBacklogFor(t *testing.T) {
 		{"a large write among small ones", 1000 * kB, 10, 80 * kB, 80 * kB},
 		{"a small write among large ones", kB, 2, 2000 * kB, 8 * kB},
 		{"many small writes beside a large one", kB, 100, 1100 * kB, 400 * kB},
+		{"a small write that would time out", kB, 4, 4000 * kB, 4000 * kB},
 	} {
-		require.Equal(t, test.want, backlogFor(test.cost, test.writes, test.unanswered), test.name)
+		require.Equal(t, test.want, readingOf(owes(test.unanswered)).backlogFor(test.cost, test.writes, 3*time.Second), test.name)
 	}
 }
 
