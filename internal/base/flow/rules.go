@@ -21,6 +21,8 @@ const (
 	relaxTime = 4 * time.Second
 	// minBacklog is what an owner may have unanswered however slow it is, so that its rate can recover from zero.
 	minBacklog = 64 << 10
+	// maxCostRatio is how many times a write's own cost the writes under way count against it, at most.
+	maxCostRatio = 4
 	// forgetAfter is the time after which a failure sets no limit at all.
 	forgetAfter = 30 * time.Second
 	// maxStreakGap is the pause after which an owner's queue is assumed to have drained.
@@ -43,6 +45,8 @@ const (
 	minDistance = 10 * time.Millisecond
 	// distantSlack is the latency, beyond two round trips, up to which a distant owner counts as keeping up.
 	distantSlack = 50 * time.Millisecond
+	// hungFactor is how many times the latency of the other owners a silence must last, so that large batches do not look like a hang.
+	hungFactor = 4
 )
 
 // A Reading is what a coordinator knows about one owner.
@@ -60,6 +64,8 @@ type Reading struct {
 type Buffer struct {
 	Bytes        int64
 	Coordinators int
+	// Standbys is the number of coordinators that store no data.
+	Standbys int
 }
 
 // share returns one coordinator's part of the buffer. The rest is left for repairs and for writes that exceed a limit.
@@ -83,8 +89,25 @@ func (r Reading) hasRoom(timeLeft time.Duration, b Buffer) bool {
 		return true
 	}
 	inTime := max(r.storedIn(r.latencyWith((timeLeft-r.RoundTrip)/timeLeftDivisor)), minBacklog)
-	inBuffer := r.bufferLimit(b)/shareDivisor + r.storedIn(r.RoundTrip)
+	inBuffer := r.queueLimit(b) + r.storedIn(r.RoundTrip)
 	return float64(r.Unanswered) < min(inTime, inBuffer)
+}
+
+// queueLimit returns the cost of the single writes that may wait in the owner's buffer. Any number of standbys may be idle, so
+// writes that meet no queue may use their shares too.
+func (r Reading) queueLimit(b Buffer) float64 {
+	withoutStandbys := Buffer{Bytes: b.Bytes, Coordinators: max(b.Coordinators-b.Standbys, 1)}
+	unqueued := min(r.storedIn(r.latencyWith(0)-r.RoundTrip), r.bufferLimit(withoutStandbys)/shareDivisor)
+	return max(r.bufferLimit(b)/shareDivisor, unqueued)
+}
+
+// backlogFor returns the part of the unanswered cost that counts against a further write. A few large values would otherwise
+// cause the refusal of all small writes, which frees almost nothing.
+func (r Reading) backlogFor(cost, unansweredWrites int64, timeLeft time.Duration) int64 {
+	if wouldTimeOut := float64(r.Unanswered) > r.storedIn(timeLeft); wouldTimeOut {
+		return r.Unanswered
+	}
+	return min(r.Unanswered, unansweredWrites*maxCostRatio*cost)
 }
 
 // bufferLimit returns the cost that may wait in the owner's buffer. There is no limit unless the buffer has overflowed.
@@ -148,6 +171,23 @@ func (w bulkWait) isOver(waited, timeout time.Duration) bool {
 		return true
 	}
 	return timeout-waited <= max(2*slices.Min(w.latencies), timeout/4)
+}
+
+// A progress describes how an owner answers bulk writes.
+type progress struct {
+	// silence is how long the owner has had batches without storing one, and slowest is its recent peak latency.
+	silence, slowest time.Duration
+}
+
+// isHungAmong reports whether the owner has long been silent, although half of a batch's owners answer much sooner.
+func (p progress) isHungAmong(owners []progress) bool {
+	prompt := 0
+	for _, o := range owners {
+		if hungFactor*max(o.silence, o.slowest) < p.silence {
+			prompt++
+		}
+	}
+	return p.silence >= maxHeldTime && 2*prompt >= len(owners)
 }
 
 // keepsHalfPace reports whether an owner is fast enough for bulk writes to wait for it.

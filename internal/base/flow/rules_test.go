@@ -181,3 +181,53 @@ func TestNextHeldTime(t *testing.T) {
 		require.Equal(t, test.want, nextHeldTime(time.Second, test.elapsed, test.isHolding, test.ownFraction), test.name)
 	}
 }
+
+func TestIsHungAmong(t *testing.T) {
+	quick := progress{slowest: 10 * ms}
+	silent := progress{silence: maxHeldTime}
+	for _, test := range []struct {
+		name string
+		// The first owner is the one in question.
+		owners []progress
+		want   bool
+	}{
+		{"one of three", []progress{silent, quick, quick}, true},
+		{"one of two", []progress{silent, quick}, true},
+		{"a short stall", []progress{{silence: time.Second}, quick, quick}, false},
+		{"the only owner", []progress{silent}, false},
+		{"most owners", []progress{silent, silent, quick}, false},
+		{"large batches", []progress{silent, {slowest: time.Second}, {slowest: time.Second}}, false},
+	} {
+		require.Equal(t, test.want, test.owners[0].isHungAmong(test.owners), test.name)
+	}
+}
+
+func TestBacklogFor(t *testing.T) {
+	for _, test := range []struct {
+		name                           string
+		cost, writes, unanswered, want int64
+	}{
+		{"equal writes", 8 * kB, 10, 80 * kB, 80 * kB},
+		{"a large write among small ones", 1000 * kB, 10, 80 * kB, 80 * kB},
+		{"a small write among large ones", kB, 2, 2000 * kB, 8 * kB},
+		{"many small writes beside a large one", kB, 100, 1100 * kB, 400 * kB},
+		{"a small write that would time out", kB, 4, 4000 * kB, 4000 * kB},
+	} {
+		require.Equal(t, test.want, readingOf(owes(test.unanswered)).backlogFor(test.cost, test.writes, 3*time.Second), test.name)
+	}
+}
+
+func TestQueueLimitBesideStandbys(t *testing.T) {
+	shared := Buffer{Bytes: buffer.Bytes, Coordinators: 30, Standbys: 27}
+	for _, test := range []struct {
+		name string
+		sync time.Duration
+		want float64
+	}{
+		{"a queue gets only its own share", ms, 10 * kB},
+		{"writes that only await their sync get more", 20 * ms, 60 * kB},
+		{"but no more than without standbys", time.Second, 100 * kB},
+	} {
+		require.InDelta(t, test.want, readingOf(overflowed(0), syncs(test.sync)).queueLimit(shared), 1, test.name)
+	}
+}

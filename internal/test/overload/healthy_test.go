@@ -5,6 +5,7 @@ package overload
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -128,5 +129,46 @@ func TestPipelinesAreAsFastAsSingleWrites(t *testing.T) {
 		r := load{workers: 6, batches: 120, keysPerBatch: 4, coordinators: 1}.run(c)
 		require.NoError(c.T, r.batches.firstFailure())
 		require.LessOrEqual(c.T, r.batches.percentile(50), r.small.percentile(100)+time.Millisecond)
+	})
+}
+
+// One spike overflows the WAL buffers. The calls after it are far below the capacity.
+func TestIdleProxiesLowerNoLimit(t *testing.T) {
+	configure := func(i int, o *kvstore.Options) { o.Proxy = i >= 3 }
+	setup{nodes: 12, speed: equalVolumes(30e6), configure: configure}.run(t, 1, func(c *kvtest.Cluster) {
+		slowAllDisks(c, 20*time.Millisecond)
+		s := newService(c, plainPut, false)
+		s.tries = 1
+		s.stores = s.stores[:1]
+		var spike tally
+		together(400, func(int) { spike.measure(s.call) })
+		require.NotEmpty(c.T, spike.failures)
+		calls := beside(7*time.Millisecond, func(int) error { return s.call() }, func() { time.Sleep(2 * time.Second) })
+		require.GreaterOrEqual(c.T, calls.percentServed(), 98)
+	})
+}
+
+// Each large value alone exceeds the limit that follows an overflow.
+func TestLargeValuesCauseNoRefusalOfSmallWrites(t *testing.T) {
+	setup{speed: equalVolumes(10e6)}.run(t, 1, func(c *kvtest.Cluster) {
+		small := beside(20*time.Millisecond, smallPut(c, 0), func() {
+			together(6, func(w int) {
+				for i := range 20 {
+					if plainPut.write(ctx, node(c, w), fmt.Sprint("large/", w, "/", i), value(20*w+i, 256<<10)) != nil {
+						time.Sleep(50 * time.Millisecond)
+					}
+				}
+			})
+		})
+		require.Positive(c.T, refusedWrites(c), "large values are refused")
+		// Small writes also fail at owners whose buffers are full, which no limit of the coordinator causes.
+		unsent := 0
+		for _, err := range small.failures {
+			if strings.Contains(err.Error(), "was not sent") {
+				unsent++
+			}
+		}
+		c.T.Logf("small writes: %d served, %d failed, %d of those unsent", small.served(), len(small.failures), unsent)
+		require.Less(c.T, unsent, small.served()/10)
 	})
 }
