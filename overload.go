@@ -18,8 +18,8 @@ const (
 
 // overloadProblems returns a warning if this node has lately refused writes because their owners could not keep up.
 func (db *DB) overloadProblems() []condition.Condition {
-	owners, refuses := db.coord.OverloadedOwners(overloadReportedFor)
-	if !refuses {
+	owners := db.coord.OverloadedOwners(overloadReportedFor)
+	if len(owners) == 0 {
 		return nil
 	}
 	advice := fmt.Errorf("the cluster is overloaded: %s has refused writes in the last minute; %s; or write less",
@@ -42,10 +42,8 @@ func (db *DB) describeShortage(owners []*cluster.Node) string {
 		return "its CPU is saturated; add cores or nodes"
 	case slowDisks != nil:
 		return "disk throughput is short at " + listOwners(slowDisks) + "; use faster volumes, add nodes"
-	case all != nil:
-		return "disk throughput, CPU or bandwidth is short at " + listOwners(all) + "; add whichever is saturated, add nodes"
 	}
-	return "their owners could not keep up; add nodes"
+	return "disk throughput, CPU or bandwidth is short at " + listOwners(all) + "; add whichever is saturated, add nodes"
 }
 
 func listOwners(ids []string) string {

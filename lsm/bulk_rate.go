@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/internal/base/pace"
@@ -15,10 +16,33 @@ const (
 	// bulkCompactionPressureStart is the backlog of compactions at which loads slow down. It is high, because compactions are
 	// more efficient with a backlog.
 	bulkCompactionPressureStart = 0.75
+	// bulkRateValidFor ends the limit after a load, since only further writes would recompute it.
+	bulkRateValidFor = 2 * time.Second
 )
 
 func init() {
-	pace.AllowedBulkRate = func(tree any) uint64 { return tree.(*Tree).pacing.bulkRate.Load() }
+	pace.AllowedBulkRate = func(tree any) uint64 {
+		t := tree.(*Tree)
+		return t.pacing.bulkRate.at(t.timeSinceOpen())
+	}
+}
+
+// A bulkRate is the latest result of allowedBulkRate. Its times count from Open.
+type bulkRate struct {
+	bytesPerSecond atomic.Uint64
+	setAt          atomic.Int64
+}
+
+func (r *bulkRate) set(now time.Duration, bytesPerSecond uint64) {
+	r.setAt.Store(int64(now))
+	r.bytesPerSecond.Store(bytesPerSecond)
+}
+
+func (r *bulkRate) at(now time.Duration) (bytesPerSecond uint64) {
+	if now-time.Duration(r.setAt.Load()) > bulkRateValidFor {
+		return 0
+	}
+	return r.bytesPerSecond.Load()
 }
 
 // allowedBulkRate returns the limit for bulk loads in bytes per second, or 0 if there is none.

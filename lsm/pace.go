@@ -97,8 +97,8 @@ func (h *throttle) reserve(now time.Duration, n int, rate uint64) time.Duration 
 // pacingState is the state of throttling and pacing.
 type pacingState struct {
 	writers throttle
-	// bulkRate is the bytes per second to which a node should slow down bulk loads, or 0 if there is no limit.
-	bulkRate atomic.Uint64
+	// bulkRate is the rate to which a node should slow down bulk loads.
+	bulkRate bulkRate
 	// unpaced counts the bytes of non-blocking writes, such as Submit, that have not been throttled yet. Their
 	// callers must not sleep, so logLoop sleeps instead.
 	unpaced atomic.Int64
@@ -187,7 +187,7 @@ func (t *Tree) updateWriteRate() {
 	memtablePressure := (full - memtablePressureStart) / (memtablePressureFull - memtablePressureStart)
 	flushRate := t.pacing.flushRate.Load()
 	t.pacing.writers.rate.Store(allowedWriteRate(max(memtablePressure, t.compactionPressure()), flushRate))
-	t.pacing.bulkRate.Store(allowedBulkRate(memtablePressure, t.compactionPressure(), flushRate, t.o.MemtableBytes))
+	t.pacing.bulkRate.set(t.timeSinceOpen(), allowedBulkRate(memtablePressure, t.compactionPressure(), flushRate, t.o.MemtableBytes))
 	// Non-blocking writes, such as Submit, cannot be throttled in their callers. Apply their delay here instead.
 	unpaced := t.pacing.unpaced.Swap(0)
 	if unpaced > 0 {

@@ -47,3 +47,10 @@ func TestAllowedBulkRate(t *testing.T) {
 		require.InDelta(t, test.want, allowedBulkRate(test.memtables, test.compaction, test.flushRate, memtableBytes), 1, test.name)
 	}
 }
+
+func TestBulkRateEndsAfterALoad(t *testing.T) {
+	var r bulkRate
+	r.set(time.Minute, 1000)
+	require.EqualValues(t, 1000, r.at(time.Minute+bulkRateValidFor))
+	require.Zero(t, r.at(time.Minute+bulkRateValidFor+1))
+}

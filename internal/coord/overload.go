@@ -34,8 +34,6 @@ var errOwnerBehind = fmt.Errorf("%w: it cannot keep up with the writes, so this 
 type overloadState struct {
 	// until is the uptime at which the overload ends, or 0 if there is none.
 	until atomic.Int64
-	// refusedAt is the uptime of the last refusal, or 0.
-	refusedAt atomic.Int64
 	// recordCost is the cost of the last record that was sent during an overload. It stands in for that of an Update or a
 	// mutation, which is unknown until the key has been read.
 	recordCost atomic.Int64
@@ -120,11 +118,12 @@ func (c *Coordinator) refuseIfTooManyAreBehind(
 	if behind == 0 || need.Possible(down|behind, len(targets)) {
 		return nil
 	}
-	c.overload.refusedAt.Store(int64(c.uptime()))
+	now := c.uptime()
 	c.Counts.RefusedWrites.Add(1)
 	f.Replicas = nil
 	for i, t := range targets {
 		if behind>>i&1 == 1 {
+			t.Health.Flow.RecordRefusal(now)
 			f.Replicas = append(f.Replicas, ReplicaError{Node: t.ID, Err: errOwnerBehind})
 		}
 	}
@@ -213,19 +212,14 @@ func (c *Coordinator) detectOverload(t *writeTally, targets []cluster.Target, de
 	}
 }
 
-// OverloadedOwners returns the members that have lately failed to keep up, if this node has refused a write within the given
-// time. Otherwise refuses is false.
-func (c *Coordinator) OverloadedOwners(within time.Duration) (owners []*cluster.Node, refuses bool) {
+// OverloadedOwners returns the members because of which this node has refused a write within the given time.
+func (c *Coordinator) OverloadedOwners(within time.Duration) (owners []*cluster.Node) {
 	now := c.uptime()
-	refusedAt := time.Duration(c.overload.refusedAt.Load())
 	v := c.cluster.View()
-	if refusedAt == 0 || now-refusedAt > within || v == nil {
-		return nil, false
-	}
-	for i := range v.Nodes {
-		if n := &v.Nodes[i]; n.Health.Flow.Writes.Read(refusedAt, 0).IsOverloaded() {
+	for i := 0; v != nil && i < len(v.Nodes); i++ {
+		if n := &v.Nodes[i]; n.Health.Flow.SinceRefusal(now) <= within {
 			owners = append(owners, n)
 		}
 	}
-	return owners, true
+	return owners
 }

@@ -8,11 +8,3 @@
 // The package does no I/O. The times of meters and gates are durations since the coordinator started.
 // docs/internals/pacing.md gives the reasons for the rules.
 package flow
-
-// An Owner is what a coordinator knows about the writes that it sends to one member. The zero value is ready to use.
-type Owner struct {
-	// Writes measures all writes except bulk writes, so that a load does not use up the limit of other callers.
-	Writes Meter
-
-	bulk bulkState // guarded by the Gate
-}

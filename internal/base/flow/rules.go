@@ -80,12 +80,12 @@ func (r Reading) latencyWith(queued time.Duration) time.Duration {
 	return r.RoundTrip + max(queued, 3*(r.Fastest-r.RoundTrip))
 }
 
-// IsOverloaded reports whether the owner has lately refused a write, or made one time out.
-func (r Reading) IsOverloaded() bool { return min(r.SinceOverflow, r.SinceTimeout) < forgetAfter }
+// isOverloaded reports whether the owner has lately refused a write, or made one time out.
+func (r Reading) isOverloaded() bool { return min(r.SinceOverflow, r.SinceTimeout) < forgetAfter }
 
 // hasRoom reports whether the owner is expected to store a further write within timeLeft, without overflowing its buffer.
 func (r Reading) hasRoom(timeLeft time.Duration, b Buffer) bool {
-	if !r.IsOverloaded() {
+	if !r.isOverloaded() {
 		return true
 	}
 	inTime := max(r.storedIn(r.latencyWith((timeLeft-r.RoundTrip)/timeLeftDivisor)), minBacklog)

@@ -65,6 +65,7 @@ func TestLoadWithTooManyWorkersFailsNoOtherCaller(t *testing.T) {
 		}
 		require.NoError(c.T, r.small.firstFailure())
 		require.Zero(c.T, r.missed)
+		require.Contains(c.T, overloadAdvice(c), "is short at n")
 	})
 }
 

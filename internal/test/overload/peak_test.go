@@ -147,12 +147,17 @@ func TestRefusedWriteIsImmediateAndNotApplied(t *testing.T) {
 			_, err := node(c, 0).Get(ctx, refused[0], kvstore.All)
 			require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 		}
-		status, err := node(c, 1).Status(ctx)
-		require.NoError(c.T, err)
-		i := slices.IndexFunc(status.Problems, func(p kvstore.Problem) bool { return p.Condition == "overloaded" })
-		require.GreaterOrEqual(c.T, i, 0, "%v", status)
-		require.Contains(c.T, status.Problems[i].Advice, "disk throughput is short at")
+		require.Contains(c.T, overloadAdvice(c), "disk throughput is short at")
 	})
+}
+
+// overloadAdvice returns the advice of the problem "overloaded", which must be listed.
+func overloadAdvice(c *kvtest.Cluster) string {
+	status, err := node(c, 1).Status(ctx)
+	require.NoError(c.T, err)
+	i := slices.IndexFunc(status.Problems, func(p kvstore.Problem) bool { return p.Condition == "overloaded" })
+	require.GreaterOrEqual(c.T, i, 0, "%v", status)
+	return status.Problems[i].Advice
 }
 
 func TestLockWritesAreNeverRefused(t *testing.T) {
