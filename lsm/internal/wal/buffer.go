@@ -89,6 +89,8 @@ type Buffer struct {
 		group CommitGroup
 		// softLimit is the commit group size at which appends start to fail. It is at most limit.
 		softLimit int
+		// smallBytes is the part of the commit group that small batches take.
+		smallBytes int
 		// parked lists the writers waiting for buffer space.
 		parked []*SpaceWaiter
 		// asleep is set while the log goroutine waits on wake.
@@ -180,6 +182,13 @@ func (b *Buffer) Append(e Entry) error {
 // FinishLeadingCommit. This saves two goroutine switches.
 func (b *Buffer) AppendAndTryLeadCommit(e Entry) (bool, error) { return b.append(e, true) }
 
+// Large batches must not crowd out small ones. A batch of up to limit/smallBatchDivisor bytes is therefore accepted beyond
+// the soft limit, as long as such batches take at most softLimit/smallReserveDivisor.
+const (
+	smallBatchDivisor   = 256
+	smallReserveDivisor = 16
+)
+
 func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 	size := 0
 	for i := range e.Batch {
@@ -191,9 +200,14 @@ func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 		return false, err
 	}
 	g := &b.mu.group
-	if len(g.Bytes) >= b.mu.softLimit {
+	isSmall := size <= b.limit/smallBatchDivisor
+	fitsReserve := isSmall && b.mu.smallBytes+size <= b.mu.softLimit/smallReserveDivisor
+	if len(g.Bytes) >= b.mu.softLimit && !fitsReserve {
 		b.mu.Unlock()
 		return false, ErrFull
+	}
+	if isSmall {
+		b.mu.smallBytes += size
 	}
 	b.reserve(g, size)
 	for i := range e.Batch {
@@ -346,6 +360,7 @@ func (b *Buffer) TakeGroup() CommitGroup {
 	b.reset(&b.spare)
 	b.mu.Lock()
 	b.mu.group, b.spare = b.spare, b.mu.group
+	b.mu.smallBytes = 0
 	b.mu.urgent = false
 	parked := b.mu.parked
 	b.mu.parked = nil
