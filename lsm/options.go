@@ -98,8 +98,9 @@ type Options struct {
 	// the cache.
 	CacheBytes int64
 	// LogBufferBytes limits the bytes waiting to be written to the write-ahead log. At the limit, Put, Delete and
-	// Apply block, and Submit fails with ErrOverloaded. Under SyncEvery and SyncNever the limit shrinks as the
-	// volume fills. Default 8 MiB, at least 4 KiB.
+	// Apply block, and Submit fails with ErrOverloaded. Small batches may exceed it by a sixteenth if large ones
+	// fill the buffer. Under SyncEvery and SyncNever the limit shrinks as the volume fills.
+	// Default 8 MiB, at least 4 KiB.
 	LogBufferBytes int
 	// Shards is the number of locks of a memtable, a power of two up to 64. Default 32.
 	Shards int
