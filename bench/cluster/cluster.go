@@ -52,7 +52,7 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 	}
 	config := nodeConfig{System: name, Seeds: addrs[:n], Fronts: addrs[n:], Callers: o.callers, Deadline: o.deadline,
 		Level: w.Level, Keys: cmp.Or(w.keys, o.keys), ValueBytes: cmp.Or(w.valueBytes, o.valueBytes),
-		SideBySide: suites[o.suite].sideBySide}
+		SideBySide: suites[o.suite].sideBySide, Launcher: o.launcher}
 	if c.system.released {
 		config.Program = o.released
 	}
@@ -127,7 +127,11 @@ func startNode(ctx context.Context, config nodeConfig) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.CommandContext(ctx, cmp.Or(config.Program, self))
+	args := []string{cmp.Or(config.Program, self)}
+	if config.Launcher != "" {
+		args = []string{config.Launcher, config.Dir, args[0]}
+	}
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), nodeVariable+"="+string(text))
 	cmd.Stderr = os.Stderr
 	setProcessGroup(cmd)

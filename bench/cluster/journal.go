@@ -66,6 +66,9 @@ func (j *journal) add(r result) error {
 	if err == nil && j.name != "" && r.Series != nil {
 		err = replaceFile(j.name+".svg", []byte(drawOutageChart(j.results)))
 	}
+	if err == nil && j.name != "" && r.Suite == "overload" {
+		err = replaceFile(j.name+".svg", []byte(drawOverloadChart(j.results)))
+	}
 	return err
 }
 

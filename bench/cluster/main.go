@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-const suiteNames = "embedded, client, failure, seconds, phases, lasting, held, light, levels, strong, strong-failure, released, busy, calls, redis"
+const suiteNames = "embedded, client, failure, seconds, phases, lasting, held, light, overload, levels, strong, strong-failure, released, busy, calls, redis"
 
 // options holds the settings of a benchmark run.
 type options struct {
@@ -30,6 +30,8 @@ type options struct {
 	dir, profiles, tables                    string
 	// released is the executable that runs the nodes of the "released" system.
 	released string
+	// launcher, if set, is the executable that starts each node.
+	launcher string
 	// saveAs is the path of the result files without their extension, built from -out and -label.
 	saveAs       string
 	perf, resume bool
@@ -66,16 +68,18 @@ func parseFlags(args []string) (o options) {
 		return err
 	})
 	f.StringVar(&o.released, "released", "", "this benchmark built against an earlier version: the `program` for the nodes of the system released")
+	f.StringVar(&o.launcher, "launcher", "", "a `program` that gets each node's directory and executable, and execs the latter; see throttled.sh")
 	f.IntVar(&o.nodes, "nodes", 3, "nodes, one process each")
 	f.IntVar(&o.callers, "callers", 64, "callers in all, spread over the nodes")
 	f.IntVar(&o.keys, "keys", 0, "keys of 16 bytes; default 100000, 20000 for calls and redis")
 	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
 	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 300ms for calls, "+
-		"1s for seconds and redis, 2s for busy, 3m for lasting and held, 3s for phases")
+		"1s for seconds and redis, 2s for busy, 3m for lasting and held, 3s for phases, 7s for overload")
 	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 75ms for calls, "+
-		"250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held, light and levels")
-	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases, 10s for calls and redis")
+		"250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held, light and levels, 5s for overload")
+	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases, "+
+		"10s for calls and redis, 1s for overload")
 	f.DurationVar(&o.cellTimeout, "patience", 0,
 		"a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and lasting")
 	f.DurationVar(&o.syncInterval, "every", time.Second, "sync interval of the unsynced workload")

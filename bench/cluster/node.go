@@ -24,6 +24,8 @@ type nodeConfig struct {
 	System string
 	// Program is the executable that runs the node. Empty means the current executable.
 	Program string
+	// Launcher, if set, is the executable that starts Program.
+	Launcher string
 	// ID, Dir and Listen are the node's name, directory and address. If Listen is empty, the process only runs
 	// clients.
 	ID, Dir, Listen string
@@ -58,15 +60,16 @@ type command struct {
 	Callers int
 	// From and Until delimit the measured time.
 	From, Until time.Time
-	// Time is how long the callers run for the "begin" and "burst" commands.
+	// Time is how long the callers run for the "begin" and "burst" commands, and in each step of "offer".
 	Time time.Duration
 	// Mix selects the operations. For the "prepare" and "begin" commands, Mix.Call names the workload.
 	Mix mix
 	// Rate is the process's calls per second for the "arrive" and "run" commands. For "run", zero means unlimited.
+	// For "offer", it is the process's share of the capacity.
 	Rate float64
 	// ValueBytes, if nonzero, changes the value size for this "run" command and all later commands.
 	ValueBytes int
-	// Profile is the file to which the "run", "endure" and "burst" commands write a CPU profile.
+	// Profile is the file to which the "run", "endure", "burst" and "offer" commands write a CPU profile.
 	Profile string
 	// Share selects the keys that this process writes for the "endure" command.
 	Share keyShare
@@ -90,6 +93,7 @@ type answer struct {
 	Flushing bool
 	Waits    []callTiming
 	Ledger   resourceUsage
+	Steps    []stepTally
 }
 
 // counters is a snapshot of cumulative counters. The difference between two snapshots is the cost of a workload.
@@ -208,6 +212,12 @@ func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error)
 		c.openLoop = c.startOpenLoop(func() int { return rand.IntN(len(c.keys)) })
 	case "cease":
 		a.Waits = c.openLoop.stopAt(c.Until)
+	case "offer":
+		if c.Profile != "" {
+			err = startProfile(c.Profile)
+			defer pprof.StopCPUProfile()
+		}
+		a.Steps = c.offer(ctx)
 	case "run":
 		if c.ValueBytes > 0 && c.ValueBytes != c.valueBytes {
 			c.data = newData(len(c.keys), c.ValueBytes)
