@@ -48,11 +48,8 @@ func (c *Coordinator) awaitBulkWindows(ctx context.Context, v *cluster.View, wri
 	return &bulkWrite{gate: &c.bulk, unsent: b.Parts, isAnyBehind: isAnyBehind}
 }
 
-// admitBatchedWrite is like admitWrite, for a write of a batch. A bulk write is refused only if it has waited in vain.
-func (c *Coordinator) admitBatchedWrite(b *bulkWrite, w *Write, k *keyWriteState, need replica.Need, deadline time.Time) error {
-	if b == nil {
-		return c.admitWrite(w, deadline)
-	}
+// admitBulkWrite is like admitWrite, for a write of a large batch. It is refused only if the batch has waited in vain.
+func (c *Coordinator) admitBulkWrite(b *bulkWrite, w *Write, k *keyWriteState, need replica.Need) error {
 	w.admitted = true
 	if !b.isAnyBehind {
 		return nil

@@ -35,11 +35,11 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 	if w.RequestedLevel.MayExceedMajority() {
 		w.Level = c.levelOfConditionalWrite(w)
 	}
-	release, err := c.admitAndReserveWrite(w, deadline)
+	reserved, err := c.admitAndReserveWrite(w, deadline)
 	if err != nil {
 		return vclock.Version{}, err
 	}
-	defer release()
+	defer reserved.release()
 	if refusal := c.precheckCondition(ctx, w); refusal != nil {
 		return vclock.Version{}, refusal
 	}

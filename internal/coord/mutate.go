@@ -76,11 +76,11 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 // mutateStrong changes a counter, set or map through Paxos. It stores the result with a version vector, so that
 // concurrent changes made without Paxos are merged with it instead of overwriting it.
 func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.Time) (replica.Record, error) {
-	release, err := c.admitAndReserveWrite(w, deadline)
+	reserved, err := c.admitAndReserveWrite(w, deadline)
 	if err != nil {
 		return replica.Record{}, err
 	}
-	defer release()
+	defer reserved.release()
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.ReturnsValue
 	change := strongMutation{Mutation: w.Mutation}

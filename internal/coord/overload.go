@@ -86,7 +86,7 @@ func (c *Coordinator) admitWriteDuringOverload(w *Write, deadline time.Time) ([]
 		return nil, nil
 	}
 	f := w.newQuorumFailure()
-	targets, need, err := chooseTargets(v, v.Partition(unsafeKeyBytes(w.Key)), &f, nil)
+	targets, need, err := chooseTargets(v, v.Partition(unsafeKeyBytes(w.Key)), &f, make([]cluster.Target, 0, len(v.Holders(0))))
 	if err != nil {
 		// The write reports this error itself.
 		return nil, nil
@@ -130,11 +130,21 @@ func (c *Coordinator) refuseIfTooManyAreBehind(
 	return f.ErrorWithCause(errs.Partial)
 }
 
-// admitAndReserveWrite is like admitWrite, for a strong or causal write. Such writes wait for a prepare or a sync before they
-// are sent, and any number of them could be admitted meanwhile. So the write counts as unanswered until release is called.
-func (c *Coordinator) admitAndReserveWrite(w *Write, deadline time.Time) (release func(), err error) {
+// A reservation counts an admitted write as unanswered, until it is called. It is nil unless there is an overload.
+type reservation func()
+
+func (r reservation) release() {
+	if r != nil {
+		r()
+	}
+}
+
+// admitAndReserveWrite is like admitWrite, but also counts the write at its owners. A write may wait for the clock, a prepare or
+// a sync before it is sent, and any number of writes could be admitted meanwhile.
+func (c *Coordinator) admitAndReserveWrite(w *Write, deadline time.Time) (reservation, error) {
 	if !c.isOverloaded() {
-		return func() {}, nil
+		w.admitted = true
+		return nil, nil
 	}
 	targets, err := c.admitWriteDuringOverload(w, deadline)
 	if err != nil {
@@ -149,7 +159,7 @@ func (c *Coordinator) admitAndReserveWrite(w *Write, deadline time.Time) (releas
 			t.Health.Flow.Writes.Discharge(1, cost)
 		}
 	})
-	if c.writePathOf(w) == causalPath {
+	if c.writePathOf(w) != ballotPath {
 		return discharge, nil
 	}
 	lapse := time.AfterFunc(maxReservationTime, discharge)
@@ -204,12 +214,24 @@ func (c *Coordinator) detectOverload(t *writeTally, targets []cluster.Target, de
 		owner := targets[i]
 		overloaded := errors.Is(a.Err, errs.Overloaded)
 		if a.Err == errs.Timeout || (!a.Done && isPastDeadline) {
-			overloaded = owner.Health.Flow.Writes.RecordTimeout(now, run.Since(t.start), owner.RoundTrip())
+			overloaded = c.isTimeoutDueToOverload(owner.Node, now, run.Since(t.start))
+			if overloaded {
+				owner.Health.Flow.Writes.RecordTimeout(now)
+			}
 		}
 		if overloaded {
 			c.overload.beginOrProlong(now)
 		}
 	}
+}
+
+// isTimeoutDueToOverload reports whether an owner that has made a write time out is overloaded, rather than hung or unreachable.
+// Another member's late answers never arrive, because their requests expire. So this node's own delay counts for its neighbours.
+func (c *Coordinator) isTimeoutDueToOverload(owner *cluster.Node, now, waited time.Duration) bool {
+	if owner.Health.Flow.Writes.IsLate(now, waited, owner.RoundTrip()) {
+		return true
+	}
+	return owner.Near && flow.IsNearTimeout(c.store.Throttle.RecentWALLatency(), waited)
 }
 
 // OverloadedOwners returns the members because of which this node has refused a write within the given time.

@@ -56,9 +56,11 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		v, err = c.cluster.ViewIfReadyOrLeaving()
 	}
 	if err == nil {
-		if refusal := c.admitWrite(w, deadline); refusal != nil {
+		reserved, refusal := c.admitAndReserveWrite(w, deadline)
+		if refusal != nil {
 			return none, refusal
 		}
+		defer reserved.release()
 	}
 	for attempt := 0; attempt < MaxAttempts+2*len(w.responders); attempt++ {
 		if err != nil {

@@ -172,8 +172,14 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 		if err == nil && v.AnyFull && w.Op != OpDelete {
 			err = c.checkFreeSpace(k.targets, need, &k.failure)
 		}
-		if err == nil {
-			err = c.admitBatchedWrite(bulk, w, k, need, deadline)
+		var reserved reservation
+		if err == nil && bulk != nil {
+			err = c.admitBulkWrite(bulk, w, k, need)
+		} else if err == nil {
+			reserved, err = c.admitAndReserveWrite(w, deadline)
+		}
+		if reserved != nil {
+			defer reserved.release()
 		}
 		if err != nil {
 			fail(i, err)

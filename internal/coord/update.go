@@ -127,11 +127,11 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 			c.life.Calls.Leave()
 		}
 	}()
-	release, err := c.admitAndReserveWrite(w, deadline)
+	reserved, err := c.admitAndReserveWrite(w, deadline)
 	if err != nil {
 		return UpdateResult{}, err
 	}
-	defer release()
+	defer reserved.release()
 	if session.HasSeenWriteOfKey(ctx, w.Key) {
 		// Read first, so that read repair copies the session's earlier writes to a majority, where the Paxos ballot
 		// will find them.

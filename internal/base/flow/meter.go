@@ -64,16 +64,14 @@ func (m *Meter) RecordStored(now time.Duration, bytes int64, took time.Duration)
 // RecordOverflow records that the owner has refused a write because a queue was full.
 func (m *Meter) RecordOverflow(now time.Duration) { m.overflowedAt.Store(int64(now)) }
 
-// RecordTimeout records that a write has failed after waiting for the owner. It reports whether the owner is overloaded,
-// rather than hung or unreachable.
-func (m *Meter) RecordTimeout(now, waited, roundTrip time.Duration) (overloaded bool) {
+// IsLate reports whether the owner's answers show that a timeout after the time waited is due to an overload.
+func (m *Meter) IsLate(now, waited, roundTrip time.Duration) bool {
 	m.decay(now)
-	if !m.Read(now, roundTrip).blamesOverload(waited) {
-		return false
-	}
-	m.lateAt.Store(int64(now))
-	return true
+	return m.Read(now, roundTrip).blamesOverload(waited)
 }
+
+// RecordTimeout records that a write has timed out because the owner is overloaded.
+func (m *Meter) RecordTimeout(now time.Duration) { m.lateAt.Store(int64(now)) }
 
 // CanTake reports whether a further write of the given cost should be sent to the owner during an overload.
 func (m *Meter) CanTake(now, roundTrip, timeLeft time.Duration, cost int64, b Buffer) bool {

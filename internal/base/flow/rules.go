@@ -121,8 +121,11 @@ func (r Reading) bufferLimit(b Buffer) float64 {
 // blamesOverload reports whether a timeout after the time waited shows an overload. The latency of an overloaded owner rises
 // towards the timeout. An owner that hangs, is cut off or loses messages answers quickly or not at all.
 func (r Reading) blamesOverload(waited time.Duration) bool {
-	return r.Slowest-r.RoundTrip >= max((waited-r.RoundTrip)/2, minQueueDelay)
+	return IsNearTimeout(r.Slowest-r.RoundTrip, waited-r.RoundTrip)
 }
+
+// IsNearTimeout reports whether an owner's delay is long enough to explain a timeout after the time waited.
+func IsNearTimeout(delay, waited time.Duration) bool { return delay >= max(waited/2, minQueueDelay) }
 
 // A streak is a span of time in which writes kept finding an owner at its limit.
 type streak struct{ since, last time.Duration }

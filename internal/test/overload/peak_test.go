@@ -91,6 +91,18 @@ func TestPeakIsServedAtCapacity(t *testing.T) {
 	}
 }
 
+// These buffers hold eight seconds of writes. After the stall no answer comes in time, and writes wait for the clock.
+func TestPeakIsServedBesideLargeBuffers(t *testing.T) {
+	setup{memory: 256 << 20, writesBack: true}.run(t, 1, func(c *kvtest.Cluster) {
+		s := newService(c, plainPut, false)
+		require.NoError(c.T, s.offer(30, 3*time.Second).firstFailure())
+		slowAllDisks(c, 1500*time.Millisecond)
+		time.AfterFunc(time.Second, func() { slowAllDisks(c, 0) })
+		const perSecondToExpect = 120
+		require.Greater(c.T, s.offer(400, peakTime).served(), perSecondToExpect*int(peakTime.Seconds()))
+	})
+}
+
 // checkHalfReady returns an error if most nodes are unhealthy because they have missed writes.
 func checkHalfReady(c *kvtest.Cluster) error {
 	failures := make([]error, len(c.Nodes()))
