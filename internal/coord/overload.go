@@ -130,7 +130,7 @@ func (c *Coordinator) refuseIfTooManyAreBehind(
 	return f.ErrorWithCause(errs.Partial)
 }
 
-// A reservation counts an admitted write as unanswered, until it is called. It is nil unless there is an overload.
+// A reservation counts an admitted write as unanswered, until its first release. It is nil unless there is an overload.
 type reservation func()
 
 func (r reservation) release() {
@@ -216,7 +216,7 @@ func (c *Coordinator) detectOverload(t *writeTally, targets []cluster.Target, de
 		if a.Err == errs.Timeout || (!a.Done && isPastDeadline) {
 			overloaded = c.isTimeoutDueToOverload(owner.Node, now, run.Since(t.start))
 			if overloaded {
-				owner.Health.Flow.Writes.RecordTimeout(now)
+				owner.Health.Flow.Writes.RecordTimeout(now, run.Since(t.start))
 			}
 		}
 		if overloaded {

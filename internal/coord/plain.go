@@ -55,13 +55,14 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		// finish although the node has stopped accepting new calls.
 		v, err = c.cluster.ViewIfReadyOrLeaving()
 	}
+	var reserved reservation
 	if err == nil {
-		reserved, refusal := c.admitAndReserveWrite(w, deadline)
-		if refusal != nil {
+		var refusal error
+		if reserved, refusal = c.admitAndReserveWrite(w, deadline); refusal != nil {
 			return none, refusal
 		}
-		defer reserved.release()
 	}
+	defer reserved.release()
 	for attempt := 0; attempt < MaxAttempts+2*len(w.responders); attempt++ {
 		if err != nil {
 			return none, f.ErrorWithCause(err)
@@ -77,7 +78,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			c.advancePlainWriteState(w, step)
 		}
 
-		out, failed := c.sendPlainWrite(ctx, v, w, &f, deadline)
+		out, failed := c.sendPlainWrite(ctx, v, w, reserved, &f, deadline)
 		if failed != nil {
 			return none, failed
 		}
@@ -98,7 +99,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 
 // sendPlainWrite sends the write to the owners once. It returns an error only if nothing could be sent.
 func (c *Coordinator) sendPlainWrite(
-	ctx context.Context, v *cluster.View, w *Write, f *QuorumFailure, deadline time.Time,
+	ctx context.Context, v *cluster.View, w *Write, reserved reservation, f *QuorumFailure, deadline time.Time,
 ) (out writeResult, err error) {
 	var targetBuf smallTargetArray
 	targets, need, err := chooseTargets(v, v.Partition(unsafeKeyBytes(w.Key)), f, targetBuf[:0])
@@ -115,6 +116,7 @@ func (c *Coordinator) sendPlainWrite(
 	if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(isMajorityWrite(f, targets), need.Met(heard)), deadline); err != nil {
 		return out, f.ErrorWithCause(err)
 	}
+	reserved.release()
 	call := c.writes.Get(ring.Token(w.Key))
 	if call == nil {
 		return out, f.ErrorWithCause(errTooManyWrites)

@@ -156,6 +156,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 	}
 	b := &multiKeyWrite{coord: c, keys: keyWriteSlices.Get(len(writeIndexes))[:0]}
 	var all ownerBatches
+	var reservations []reservation
 	owners := len(v.Holders(0))
 	b.targets = targetSlices.Get(owners * len(writeIndexes))
 	b.answers = answerSlices.Get(owners * len(writeIndexes))
@@ -179,7 +180,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 			reserved, err = c.admitAndReserveWrite(w, deadline)
 		}
 		if reserved != nil {
-			defer reserved.release()
+			reservations = append(reservations, reserved)
 		}
 		if err != nil {
 			fail(i, err)
@@ -215,6 +216,9 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 	}
 	b.answered = make(chan *ownerBatch, len(all))
 	b.outstanding = len(all)
+	for _, r := range reservations {
+		r.release()
+	}
 	bulk.handOverParts(all)
 	c.sendOwnerBatches(v, replica.OpWriteMany, all, b.answered, deadline)
 	b.awaitWriteOutcomes(ctx, deadline)

@@ -36,6 +36,8 @@ type Meter struct {
 	fastest         pace.RecentMinimum
 	// overflowedAt is when the owner last refused a write because a queue was full, and lateAt when it last made one time out.
 	overflowedAt, lateAt atomic.Int64
+	// lateAfter is the longest time that one of the recent timeouts has waited.
+	lateAfter atomic.Int64
 	// fullSince and fullAt are the first and the last time of the latest streak of writes that found the owner at its limit.
 	fullSince, fullAt atomic.Int64
 }
@@ -71,7 +73,12 @@ func (m *Meter) IsLate(now, waited, roundTrip time.Duration) bool {
 }
 
 // RecordTimeout records that a write has timed out because the owner is overloaded.
-func (m *Meter) RecordTimeout(now time.Duration) { m.lateAt.Store(int64(now)) }
+func (m *Meter) RecordTimeout(now, waited time.Duration) {
+	if int64(waited) > m.lateAfter.Load() || age(now, m.lateAt.Load()) >= forgetAfter {
+		m.lateAfter.Store(int64(waited))
+	}
+	m.lateAt.Store(int64(now))
+}
 
 // CanTake reports whether a further write of the given cost should be sent to the owner during an overload.
 func (m *Meter) CanTake(now, roundTrip, timeLeft time.Duration, cost int64, b Buffer) bool {
@@ -107,6 +114,7 @@ func (m *Meter) Read(now, roundTrip time.Duration) Reading {
 		Fastest:       max(m.fastest.Lowest(), roundTrip),
 		Slowest:       time.Duration(m.slowest.Load()),
 		SinceOverflow: age(now, m.overflowedAt.Load()),
+		TimedOutAfter: time.Duration(m.lateAfter.Load()),
 		SinceTimeout:  age(now, m.lateAt.Load()),
 	}
 }

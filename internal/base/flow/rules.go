@@ -58,6 +58,8 @@ type Reading struct {
 	RoundTrip, Fastest, Slowest time.Duration
 	// SinceOverflow and SinceTimeout are the ages of the last signs of overload, or Never.
 	SinceOverflow, SinceTimeout time.Duration
+	// TimedOutAfter is how long the most patient of the writes that timed out has waited.
+	TimedOutAfter time.Duration
 }
 
 // A Buffer describes an owner's WAL buffer, which all coordinators share.
@@ -80,12 +82,15 @@ func (r Reading) latencyWith(queued time.Duration) time.Duration {
 	return r.RoundTrip + max(queued, 3*(r.Fastest-r.RoundTrip))
 }
 
-// isOverloaded reports whether the owner has lately refused a write, or made one time out.
-func (r Reading) isOverloaded() bool { return min(r.SinceOverflow, r.SinceTimeout) < forgetAfter }
+// isOverloadedFor reports whether the owner has lately refused a write, or made one time out. The timeouts of much less patient
+// callers say nothing about a write with the given time, because a short stall causes them too.
+func (r Reading) isOverloadedFor(timeLeft time.Duration) bool {
+	return r.SinceOverflow < forgetAfter || (r.SinceTimeout < forgetAfter && timeLeft <= 2*r.TimedOutAfter)
+}
 
 // hasRoom reports whether the owner is expected to store a further write within timeLeft, without overflowing its buffer.
 func (r Reading) hasRoom(timeLeft time.Duration, b Buffer) bool {
-	if !r.isOverloaded() {
+	if !r.isOverloadedFor(timeLeft) {
 		return true
 	}
 	inTime := max(r.storedIn(r.latencyWith((timeLeft-r.RoundTrip)/timeLeftDivisor)), minBacklog)

@@ -20,7 +20,7 @@ var buffer = Buffer{Bytes: 1600 * kB, Coordinators: 3}
 type ownerState func(*Reading)
 
 func readingOf(states ...ownerState) Reading {
-	r := Reading{Rate: 1000 * kB, Fastest: ms, Slowest: ms, SinceOverflow: Never, SinceTimeout: Never}
+	r := Reading{Rate: 1000 * kB, Fastest: ms, Slowest: ms, SinceOverflow: Never, SinceTimeout: Never, TimedOutAfter: time.Second}
 	for _, change := range states {
 		change(&r)
 	}
@@ -51,7 +51,7 @@ func TestHasRoom(t *testing.T) {
 		{"no failure", readingOf(), ms, unlimited},
 		{"an old failure", readingOf(overflowed(time.Minute), timedOut(time.Minute)), ms, unlimited},
 		{"a timeout", readingOf(timedOut(0)), time.Second, 250 * kB},
-		{"a timeout, for a patient caller", readingOf(timedOut(0)), 8 * time.Second, 2000 * kB},
+		{"a timeout, for a patient caller", readingOf(timedOut(0)), 8 * time.Second, unlimited},
 		{"an overflow", readingOf(overflowed(0)), 8 * time.Second, 100 * kB},
 		{"an earlier overflow", readingOf(overflowed(2 * relaxTime)), 8 * time.Second, 400 * kB},
 		{"an earlier overflow, for an impatient caller", readingOf(overflowed(2 * relaxTime)), time.Second, 250 * kB},

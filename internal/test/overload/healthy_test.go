@@ -41,7 +41,7 @@ func TestOneSlowOwnerRefusesNothingAtQuorum(t *testing.T) {
 		atAll := func(i int) error {
 			limited, cancel := context.WithTimeout(ctx, time.Second)
 			defer cancel()
-			_, err := node(c, i%2).Put(limited, fmt.Sprint("all/", i), []byte("x"), kvstore.All)
+			_, err := node(c, i%2).Put(limited, fmt.Sprint("all/", i), value(i, valueBytes), kvstore.All)
 			return err
 		}
 		s := newService(c, plainPut, false)
