@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
 )
 
 func formWithColdTables(w *world) {
@@ -78,11 +79,13 @@ var machineRows = []row{
 			w.stop(2)
 			w.start(3)
 			w.hear("start it, or remove it")
-			w.Node(2).Disk().SetCapacity(w.Node(2).Disk().Used())
 			w.start(2)
+			// A volume that is merely full would still take the epoch, in the space that the engine has reserved.
+			w.FailDisk(2, kvtest.DiskOverQuota)
+			time.Sleep(5 * time.Second)
 		},
 		says:   []string{"has yet to fetch and store"},
-		remedy: func(w *world) { w.Node(w.speaker("has yet to fetch and store")).Disk().SetCapacity(1 << 30) },
+		remedy: func(w *world) { w.FailDisk(w.speaker("has yet to fetch and store"), kvtest.DiskHealthy) },
 	},
 	{
 		name: "the cold volume is full",
