@@ -148,7 +148,7 @@ func (c *childProcess) workloadFixture() (callWorkload, fixture, error) {
 		return callWorkload{}, fixture{}, errors.New("this system cannot run the suites calls and redis")
 	}
 	w := callWorkloadNamed(c.Mix.Call)
-	return w, w.data.newFixture(s, len(c.keys), c.valueBytes), nil
+	return w, w.data.newFixture(s, c.keyCount, c.valueBytes), nil
 }
 
 // prepareDataset stores the workload's dataset, unless an earlier workload has already stored it.

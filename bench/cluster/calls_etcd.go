@@ -41,6 +41,10 @@ func (s etcdStore) incrementCounter(ctx context.Context, key string) error {
 	return s.update(ctx, key, false)
 }
 
+func (s etcdStore) putCounters(ctx context.Context, keys []string) error {
+	return s.putMany(ctx, keys, incremented(make([]byte, 8)))
+}
+
 func (etcdStore) incrementCounterOnce(context.Context, string, string) error {
 	return errors.ErrUnsupported
 }

@@ -40,6 +40,16 @@ func (s kvStore) incrementCounterOnce(ctx context.Context, key, request string) 
 	return s.fullStore().Counter(key).Add(ctx, 1, kvstore.RequestID(request))
 }
 
+// putCounters stores encoded counters with the value 1, as an import does.
+func (s kvStore) putCounters(ctx context.Context, keys []string) error {
+	add := crdt.Mutation{Kind: crdt.CounterKind, Delta: 1}
+	state, err := crdt.State{}.Apply(add, vclock.Dot{Stamp: 1, Actor: vclock.StrongActor})
+	if err != nil {
+		return err
+	}
+	return retry(ctx, func() error { return s.putMany(ctx, keys, state.Append(nil)) })
+}
+
 // putUsedCounters stores counters that already hold the maximum number of request IDs. Building them with real Add
 // calls would take minutes.
 func (s kvStore) putUsedCounters(ctx context.Context, keys []string) (err error) {

@@ -25,6 +25,25 @@ func (s kvStore) putHash(ctx context.Context, key string, names []string, value 
 	return s.put(ctx, key, state.Append(nil), quorum)
 }
 
+// putCarts stores encoded carts that have one of each product. Each product remembers a random request ID, so the
+// carts differ from each other.
+func (s kvStore) putCarts(ctx context.Context, keys, products []string) error {
+	var b kvstore.Batch
+	for _, key := range keys {
+		var adds []crdt.Mutation
+		for _, product := range products {
+			field := crdt.Field{Name: product, Kind: crdt.CounterKind}
+			adds = append(adds, crdt.Mutation{Kind: crdt.MapKind, Field: field, Delta: 1, Request: randomID()})
+		}
+		state, err := crdt.State{}.ApplyToFields(adds, vclock.Dot{Stamp: 1, Actor: vclock.StrongActor})
+		if err != nil {
+			return err
+		}
+		b.Put(key, state.Append(nil))
+	}
+	return retry(ctx, func() error { return s.fullStore().Apply(ctx, &b) })
+}
+
 func (s kvStore) getField(ctx context.Context, key, name string) ([]byte, error) {
 	return s.fullStore().Map(key).Get(ctx, name)
 }

@@ -112,6 +112,10 @@ func (s postgresStore) incrementCounter(ctx context.Context, key string) error {
 	return s.pool.QueryRow(ctx, `insert into counters values ($1, 1)`+orIncrement, key).Scan(new(int64))
 }
 
+func (s postgresStore) putCounters(ctx context.Context, keys []string) error {
+	return s.exec(ctx, `insert into counters select unnest($1::text[]), 1`, keys)
+}
+
 func (s postgresStore) incrementCounterOnce(ctx context.Context, key, request string) error {
 	return s.exec(ctx, `with first as (insert into requests values ($2) on conflict do nothing returning 1)
 		insert into counters select $1, 1 from first`+orIncrement, key, request)

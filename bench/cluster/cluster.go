@@ -26,6 +26,8 @@ type cluster struct {
 	// nodes lists the processes. The leader, if any, is first, and client-only processes are last.
 	nodes  []*process
 	filled bool
+	// hasCollections is set once the counters and carts of the "sustained" suite are stored.
+	hasCollections bool
 	// activeWorkload names the workload for which measureBurst last started callers.
 	activeWorkload string
 }
@@ -52,7 +54,7 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 	}
 	config := nodeConfig{System: name, Seeds: addrs[:n], Fronts: addrs[n:], Callers: o.callers, Deadline: o.deadline,
 		Level: w.Level, Keys: cmp.Or(w.keys, o.keys), ValueBytes: cmp.Or(w.valueBytes, o.valueBytes),
-		SideBySide: suites[o.suite].sideBySide, Launcher: o.launcher}
+		MemoryBytes: suites[o.suite].memoryBytes, SideBySide: suites[o.suite].sideBySide, Launcher: o.launcher}
 	if c.system.released {
 		config.Program = o.released
 	}

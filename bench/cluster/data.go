@@ -15,6 +15,9 @@ const (
 	valueOffsets = 1 << 18
 	fillBatch    = 128 // etcd's default limit on operations per transaction
 	fillers      = 8
+	// maxKeptKeys limits the keys that are kept in memory, so that the garbage collector of a node does not scan
+	// millions of them.
+	maxKeptKeys = 100_000
 )
 
 var errWrongValue = errors.New("wrong value")
@@ -22,13 +25,15 @@ var errWrongValue = errors.New("wrong value")
 // data generates the keys and values, identically in every process. A value is its key followed by pseudorandom
 // bytes that depend on the key's number, so it is incompressible and every byte can be verified.
 type data struct {
+	keyCount int
+	// keys holds the first keys, up to maxKeptKeys.
 	keys       []string
 	valueBytes int
 	random     []byte
 }
 
 func newData(keys, valueBytes int) *data {
-	d := &data{make([]string, keys), valueBytes, make([]byte, valueOffsets+valueBytes)}
+	d := &data{keys, make([]string, min(keys, maxKeptKeys)), valueBytes, make([]byte, valueOffsets+valueBytes)}
 	for i := range d.keys {
 		d.keys[i] = keyName(i)
 	}
@@ -71,14 +76,25 @@ func (d *data) getAndCheck(ctx context.Context, s store, buf []byte, i int, l le
 // fill stores all keys.
 func (d *data) fill(ctx context.Context, n node) error {
 	batch := max(1, min(fillBatch, 512<<10/d.valueBytes))
+	return fillInBatches(d.keyCount, batch, d.key, func(first int, keys []string) error {
+		values := make([][]byte, len(keys))
+		for i := range values {
+			values[i] = d.value(nil, first+i)
+		}
+		return n.fill(ctx, keys, values)
+	})
+}
+
+// fillInBatches passes the keys with the numbers below count to store, in concurrent batches. first is the number of
+// a batch's first key.
+func fillInBatches(count, batch int, key func(int) string, store func(first int, keys []string) error) error {
 	return runConcurrently(fillers, func(filler int) error {
-		for from := filler * batch; from < len(d.keys); from += fillers * batch {
-			keys := d.keys[from:min(from+batch, len(d.keys))]
-			values := make([][]byte, len(keys))
-			for i := range values {
-				values[i] = d.value(nil, from+i)
+		for first := filler * batch; first < count; first += fillers * batch {
+			keys := make([]string, min(batch, count-first))
+			for i := range keys {
+				keys[i] = key(first + i)
 			}
-			if err := n.fill(ctx, keys, values); err != nil {
+			if err := store(first, keys); err != nil {
 				return err
 			}
 		}

@@ -19,9 +19,9 @@ type load struct {
 // run returns when Until has passed and all callers have stopped. Calls that fail are counted;
 // only a wrong value is an error.
 func (l load) run() (sum tally, err error) {
-	draw := func() int { return rand.IntN(len(l.keys)) }
+	draw := func() int { return rand.IntN(l.keyCount) }
 	if l.Mix.Zipf && l.Callers > 0 {
-		list := zipfianKeyTable(len(l.keys))
+		list := zipfianKeyTable(l.keyCount)
 		draw = func() int { return int(list[rand.IntN(len(list))]) }
 	}
 	tallies := make([]tally, l.Callers)
@@ -52,6 +52,11 @@ func (l load) runCaller(t *tally, draw func() int) error {
 		op = func(ctx context.Context) error { return l.update(ctx, buf, draw()) }
 	case callAdd:
 		op = func(ctx context.Context) error { return l.addToCounter(ctx, draw()) }
+	case callTouch, callCount, callCart:
+		var err error
+		if op, err = l.serviceCaller(); err != nil {
+			return err
+		}
 	default:
 		var err error
 		if op, err = l.strongCaller(draw); err != nil {

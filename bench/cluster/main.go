@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-const suiteNames = "embedded, client, failure, seconds, phases, lasting, held, light, overload, levels, strong, strong-failure, released, busy, calls, redis"
+const suiteNames = "embedded, client, failure, seconds, phases, sustained, lasting, held, light, overload, levels, strong, strong-failure, released, busy, calls, redis"
 
 // options holds the settings of a benchmark run.
 type options struct {
@@ -71,17 +71,17 @@ func parseFlags(args []string) (o options) {
 	f.StringVar(&o.launcher, "launcher", "", "a `program` that gets each node's directory and executable, and execs the latter; see throttled.sh")
 	f.IntVar(&o.nodes, "nodes", 3, "nodes, one process each")
 	f.IntVar(&o.callers, "callers", 64, "callers in all, spread over the nodes")
-	f.IntVar(&o.keys, "keys", 0, "keys of 16 bytes; default 100000, 20000 for calls and redis")
+	f.IntVar(&o.keys, "keys", 0, "keys of 16 bytes; default 100000, 20000 for calls and redis, 2000000 for sustained")
 	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
 	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 300ms for calls, "+
-		"1s for seconds and redis, 2s for busy, 3m for lasting and held, 3s for phases, 7s for overload")
+		"1s for seconds and redis, 2s for busy, 1m for sustained, 3m for lasting and held, 3s for phases, 7s for overload")
 	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 75ms for calls, "+
-		"250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held, light and levels, 5s for overload")
+		"250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, sustained, lasting, held, light and levels, 5s for overload")
 	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases, "+
-		"10s for calls and redis, 1s for overload")
+		"10s for calls, redis and sustained, 1s for overload")
 	f.DurationVar(&o.cellTimeout, "patience", 0,
-		"a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and lasting")
+		"a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases, sustained and lasting")
 	f.DurationVar(&o.syncInterval, "every", time.Second, "sync interval of the unsynced workload")
 	f.StringVar(&o.profiles, "profiles", "", "directory for CPU profiles of each process in the measured time")
 	f.StringVar(&o.dir, "dir", "", "where the nodes keep their data, default a temporary directory; use a real disk")

@@ -43,6 +43,8 @@ type nodeConfig struct {
 	Callers    int
 	Keys       int
 	ValueBytes int
+	// MemoryBytes is the memory budget of a kvstore node. Zero means its default.
+	MemoryBytes int64
 	// Joins makes the node join the existing cluster at Seeds instead of bootstrapping one.
 	Joins bool
 	// SideBySide is set if other clusters run on the same machine. They can occupy the CPU for seconds, which must
@@ -200,6 +202,8 @@ func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error)
 		a.Ledger, err = c.readUsage(ctx)
 	case "fill":
 		return c.fill(ctx, c.node)
+	case "fill-collections":
+		return c.fillCollections(ctx)
 	case "update":
 		return c.updateAll(ctx)
 	case "touch":
@@ -209,7 +213,7 @@ func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error)
 	case "joined":
 		return await(ctx, func() bool { return c.node.(kvNode).ownsPartitions(c.id) })
 	case "arrive":
-		c.openLoop = c.startOpenLoop(func() int { return rand.IntN(len(c.keys)) })
+		c.openLoop = c.startOpenLoop(func() int { return rand.IntN(c.keyCount) })
 	case "cease":
 		a.Waits = c.openLoop.stopAt(c.Until)
 	case "offer":
@@ -220,7 +224,7 @@ func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error)
 		a.Steps = c.offer(ctx)
 	case "run":
 		if c.ValueBytes > 0 && c.ValueBytes != c.valueBytes {
-			c.data = newData(len(c.keys), c.ValueBytes)
+			c.data = newData(c.keyCount, c.ValueBytes)
 		}
 		observed := make(chan error, 1)
 		go func() { observed <- c.recordUsage(ctx, c.From, a) }()

@@ -19,6 +19,7 @@ func init() {
 	for name, connections := range map[string]int{"client": 0, "client-1": 1, "client-4": 4, "client-8": 8} {
 		systems[name] = system{open: openKV(nil), dial: dialClient(client.Options{Connections: connections}), ours: true}
 	}
+	systems[releasedClient] = system{open: openKV(nil), dial: dialClient(client.Options{}), released: true}
 	systems["clients"] = system{open: openKV(nil), dial: dialClients, ours: true}
 	systems["apart"] = system{open: openKV(nil), dial: dialClient(client.Options{}), dialers: 3, ours: true}
 	// A default read level of One stops the client from bundling calls. It has no other effect here, because the

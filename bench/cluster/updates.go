@@ -21,6 +21,9 @@ const (
 // releasedSystem names the system whose nodes run the older kvstore build given with -released.
 const releasedSystem = "released"
 
+// releasedClient names the system whose nodes and client both run that build.
+const releasedClient = "released-client"
+
 func init() {
 	systems[releasedSystem] = system{open: openKV(nil), released: true}
 	suites["released"] = suite{
@@ -79,7 +82,7 @@ func (l load) update(ctx context.Context, buf []byte, i int) error {
 // updateAll writes all keys with DB.Update.
 func (l load) updateAll(ctx context.Context) error {
 	return runConcurrently(updaters, func(updater int) error {
-		for i := updater; i < len(l.keys); i += updaters {
+		for i := updater; i < l.keyCount; i += updaters {
 			if err := retry(ctx, func() error { return l.update(ctx, nil, i) }); err != nil {
 				return err
 			}

@@ -86,6 +86,9 @@ type suite struct {
 	keys                              int // default for -keys
 	measure                           func(*cluster, context.Context, options, workload) (outcome, error)
 
+	// memoryBytes is the memory budget of each kvstore node. Zero means its default.
+	memoryBytes int64
+
 	// sideBySide keeps the clusters of all systems running for the whole benchmark, and runs all rounds of a
 	// workload before the next workload. Measurements that are compared are then only moments apart, so they can be
 	// short.
