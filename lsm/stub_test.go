@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"bytes"
+	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -28,6 +29,10 @@ func TestStubsChangeNoAnswer(t *testing.T) {
 			require.Empty(t, w.step(), "seed %d", seed)
 			key := []byte("any-000")
 			if r, ok := w.tree[0].cache.Get(Token(key), key, nil); ok && isStub(&r) {
+				// A stale stub changes an answer only if the runs are in an unlucky order, so check the stub itself.
+				whole, _, err := w.tree[1].Read(key)
+				require.NoError(t, err)
+				require.Equal(t, encodeWithoutValues(whole.Value), r.Value, "seed %d", seed)
 				stubs++
 			}
 			if i%100 == 50 && !w.options[0].Sync.async {
@@ -99,4 +104,25 @@ func TestLargeCausalRecordIsNotReadFromOldTables(t *testing.T) {
 	for range 2 {
 		require.EqualValues(t, 6, tableReadsToFind(set))
 	}
+}
+
+func TestPurgeEvictsAStub(t *testing.T) {
+	o := small(vfs.NewMem(1))
+	o.pick = neverPick
+	o.Horizon = func(uint64) vclock.Dot { return vclock.Dot{Stamp: math.MaxUint64} }
+	tree := open(t, o)
+	defer tree.Close()
+	key := []byte("key")
+	largeDelete := vclock.Sibling{Dot: vclock.Dot{Stamp: 10, Actor: 5}, Tombstone: true, Value: make([]byte, 17_000)}
+	set := vclock.Set{}.Write(vclock.History{}, largeDelete)
+	require.NoError(t, tree.Apply([]Record{{Token: Token(key), Key: key, Kind: Causal, Value: vclock.AppendSet(nil, set)}}))
+	require.NoError(t, tree.Flush())
+	_, _, err := tree.Read(key)
+	require.NoError(t, err)
+	cached, _ := tree.cache.Get(Token(key), key, nil)
+	require.True(t, isStub(&cached))
+
+	require.NoError(t, tree.Compact(t.Context()))
+	require.EqualValues(t, 1, tree.Metrics().Purged)
+	require.Zero(t, tree.Metrics().CacheRecords)
 }
