@@ -599,3 +599,42 @@ func demandAll(tree *Tree) {
 		f.reads.Store(warmEvery*(minWarmingReads+f.Count) - 1)
 	}
 }
+
+// TestTableReadsOfARewrittenKey counts the reads for a key that has a version in each run and is not cached. A lookup
+// cannot stop at the newest causal record, which looks the same whether or not an older run holds a sibling.
+func TestTableReadsOfARewrittenKey(t *testing.T) {
+	const runs = 5
+	o := small(vfs.NewMem(1))
+	o.CacheBytes = -1
+	o.pick = neverPick
+	tree := open(t, o)
+	defer tree.Close()
+	writeCausal := func(key string, dot vclock.Dot) {
+		set := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: dot, Value: []byte("value")})
+		r := Record{Token: Token([]byte(key)), Key: []byte(key), Kind: Causal, Value: vclock.AppendSet(nil, set)}
+		require.NoError(t, tree.Apply([]Record{r}))
+	}
+	read := func(key string) (r Record, tableReads uint64) {
+		before := tree.Metrics().TableReads
+		r, _, err := tree.Read([]byte(key))
+		require.NoError(t, err)
+		return r, tree.Metrics().TableReads - before
+	}
+
+	concurrent := vclock.Dot{Stamp: 1, Actor: 6}
+	writeCausal("counter", concurrent)
+	for i := range uint64(runs) {
+		writeCausal("counter", vclock.Dot{Stamp: 10 + i, Actor: vclock.StrongActor})
+		require.NoError(t, tree.Put([]byte("plain"), []byte("value")))
+		require.NoError(t, tree.Flush())
+	}
+	_, tableReads := read("plain")
+	require.EqualValues(t, 1, tableReads)
+	counter, tableReads := read("counter")
+	require.EqualValues(t, runs, tableReads)
+	require.Equal(t, concurrent, counter.Min, "only the oldest run has this sibling")
+
+	require.NoError(t, tree.Compact(t.Context()))
+	_, tableReads = read("counter")
+	require.EqualValues(t, 1, tableReads)
+}
