@@ -55,4 +55,17 @@ func testMaps(t *testing.T, before, after build) {
 		require.NoError(t, err)
 		require.Equal(t, fromOld.Value, fromNew.Value)
 	}
+
+	// A new node answers with one field of a large map, and an old node with the whole map.
+	require.NoError(t, viaNew.Map("large").Put(ctx, "padding", make([]byte, 10_000)))
+	for i, c := range []*client.Client{viaOld, viaNew, viaOld} {
+		sum, err := c.Map("large").Counter("sum").AddAndGet(ctx, 1)
+		require.NoError(t, err)
+		require.EqualValues(t, i+1, sum)
+		text, err := c.Map("large").Get(ctx, "sum")
+		require.NoError(t, err)
+		require.Equal(t, fmt.Sprint(sum), string(text))
+		_, err = c.Map("large").Get(ctx, "absent")
+		require.ErrorIs(t, err, kvstore.ErrNotFound)
+	}
 }
