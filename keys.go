@@ -198,6 +198,7 @@ var _ Store = (*DB)(nil)
 // other Updates for up to 100 ms, or 500 ms for a causal Update. If fn runs a second time, it may block them for
 // twice as long as its first run took. After slow Updates of the key, fn may block others for up to 4 s.
 func (db *DB) Update(ctx context.Context, key string, fn func(Item) ([]byte, error), opts ...PutOption) (Item, error) {
+	run.GrowStack()
 	w := coord.Write{Key: key}
 	if err := applyOptions(&w, opts); err != nil {
 		return Item{Key: key}, err
@@ -231,10 +232,11 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	}
 	watch := db.calls.Start(timing.Update, w.Level)
 	var shown Item
-	wrote, err := db.coord.Update(ctx, &w, func(siblings vclock.Set, now time.Time) (coord.Write, error) {
+	wrote, err := db.coord.Update(ctx, &w, func(siblings vclock.Set, now time.Time) (next coord.Write, err error) {
 		before := watch.Elapsed()
 		shown = db.opts.Conflicts.resolveSiblings(key, siblings, now, w.Step != nil)
-		next, err := db.runUpdateFunc(w, shown, fn)
+		next = w
+		err = db.runUpdateFunc(&next, shown, fn)
 		watch.InFunction += watch.Elapsed() - before
 		if w.Step != nil && next.Op == coord.OpUpdate {
 			next.Expires = unixMillisOrZero(w.Step.Expires)
@@ -257,8 +259,8 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	return itemFromSibling(key, wrote.Sibling, wrote.Version), nil
 }
 
-// runUpdateFunc calls the user's Update function and returns the resulting put or delete.
-func (db *DB) runUpdateFunc(w coord.Write, it Item, fn func(Item) ([]byte, error)) (coord.Write, error) {
+// runUpdateFunc calls the user's Update function and turns w into the resulting put or delete.
+func (db *DB) runUpdateFunc(w *coord.Write, it Item, fn func(Item) ([]byte, error)) error {
 	if w.KeepTTL && it.found {
 		w.TTL = 0
 		w.Expires = unixMillisOrZero(it.Expires)
@@ -269,12 +271,12 @@ func (db *DB) runUpdateFunc(w coord.Write, it Item, fn func(Item) ([]byte, error
 		w.Op = coord.OpDelete
 		w.TTL = 0
 		w.Expires = 0
-		return w, nil
+		return nil
 	case err != nil:
-		return w, err
+		return err
 	}
 	w.Value = value
-	return w, db.prepareWrite(&w, db.opts.Write)
+	return db.prepareWrite(w, db.opts.Write)
 }
 
 type ifAbsentOption uint8
