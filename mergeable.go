@@ -194,6 +194,12 @@ func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) er
 //
 // If the counter's Mutator is not a [MutateGetter], AddAndGet has no effect and returns ErrInvalid.
 func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOption) (int64, error) {
+	c.at.growStackIfDBIsInProcess()
+	return c.addAndGet(ctx, delta, opts)
+}
+
+// addAndGet implements AddAndGet. It is separate because its large frame would grow the stack an extra time.
+func (c *Counter) addAndGet(ctx context.Context, delta int64, opts []CounterOption) (int64, error) {
 	by, ok := c.at.mutator.(MutateGetter)
 	if !ok {
 		return 0, errs.Invalidf("%T cannot tell the count after a change{: it has no method MutateAndGet; use Add and Value|}",
@@ -508,8 +514,8 @@ func (p crdtLocation) stateFromItem(it Item) (crdt.State, error) {
 
 // mergedState decodes the item's values as CRDTs and merges them.
 func (it *Item) mergedState() (crdt.State, error) {
-	if it.found && it.siblings == nil {
-		return siblings.MergeCRDTs([]vclock.Sibling{{Value: it.Value}})
+	if it.found && it.siblings == nil && len(it.Value) > 0 {
+		return crdt.DecodeNoCopy(it.Value)
 	}
 	values := make([]vclock.Sibling, len(it.siblings))
 	for i := range values {
