@@ -57,11 +57,11 @@ func (r Range) corruptionError() error {
 
 // Damaged returns the ranges that may have lost records, sorted by file and token. The ranges persist across Open.
 func (t *Tree) Damaged() []Range {
-	v := t.acquireVersion(0)
+	// A version's ranges never change, so reading them needs no reference.
+	v := t.version.Load()
 	if v == nil {
 		return nil
 	}
-	defer t.releaseVersion(v, 0)
 	return slices.Clone(v.damaged)
 }
 
