@@ -44,14 +44,21 @@ func (k RecordHasher) Sum(r *replica.KeyRecord, state *[Bytes]byte) Sum {
 	Sum{r.Dot.Stamp, r.Dot.Actor}.Append(state[:0])
 	k.block.Encrypt(state[:], state[:])
 	k.hashBlock(state, Sum{uint64(len(r.Key)), uint64(len(set))})
-	for _, b := range [...][]byte{r.Key, set} {
-		for len(b) > 0 {
-			var padded [Bytes]byte
-			b = b[copy(padded[:], b):]
-			k.hashBlock(state, Decode(padded[:]))
-		}
-	}
+	k.hashPadded(state, r.Key)
+	k.hashPadded(state, set)
 	return Decode(state[:])
+}
+
+// hashPadded hashes b, padded with zeros to a whole number of blocks.
+func (k RecordHasher) hashPadded(state *[Bytes]byte, b []byte) {
+	for ; len(b) >= Bytes; b = b[Bytes:] {
+		k.hashBlock(state, Decode(b))
+	}
+	if len(b) > 0 {
+		var padded [Bytes]byte
+		copy(padded[:], b)
+		k.hashBlock(state, Decode(padded[:]))
+	}
 }
 
 func (k RecordHasher) hashBlock(state *[Bytes]byte, block Sum) {

@@ -1,6 +1,10 @@
 package sums_test
 
 import (
+	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
+	"encoding/binary"
 	"fmt"
 	"testing"
 
@@ -129,5 +133,26 @@ func TestMinusAndEncoding(t *testing.T) {
 		a, b := sumOfWrite(i), sumOfWrite(i+1)
 		require.Equal(t, a, b.Plus(a.Minus(b)))
 		require.Equal(t, a, sums.Decode(a.Append(nil)))
+	}
+}
+
+// TestSumIsCBCMAC pins the checksum, which nodes of different releases must agree on.
+func TestSumIsCBCMAC(t *testing.T) {
+	secret := [16]byte{1, 2, 3}
+	block, err := aes.NewCipher(secret[:])
+	require.NoError(t, err)
+	for size := range 3 * sums.Bytes {
+		r := replica.KeyRecord{Key: bytes.Repeat([]byte{'k'}, size), Record: replica.Record{Dot: vclock.Dot{Stamp: 5, Actor: 7}}}
+		var message []byte
+		for _, n := range []uint64{5, 7, uint64(size), 0} {
+			message = binary.LittleEndian.AppendUint64(message, n)
+		}
+		message = append(message, r.Key...)
+		for len(message)%sums.Bytes != 0 {
+			message = append(message, 0)
+		}
+		cipher.NewCBCEncrypter(block, make([]byte, sums.Bytes)).CryptBlocks(message, message)
+		want := sums.Decode(message[len(message)-sums.Bytes:])
+		require.Equal(t, want, sums.NewRecordHasher(secret).Sum(&r, new([sums.Bytes]byte)), "a key of %d bytes", size)
 	}
 }
