@@ -86,6 +86,9 @@ func DecodeHistory(b []byte) (History, error) {
 		// This is the fast path for a last-writer-wins write, whose history has an empty version vector.
 		return History{Floor: decodeDot(b[floorAt:])}, nil
 	}
+	if floor, entry, ok := parseSingleActorHistory(b); ok {
+		return History{floor, []Dot{entry}}, nil
+	}
 	r := reader{b: b}
 	h := r.readHistory()
 	r.expectEnd()

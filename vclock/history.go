@@ -91,6 +91,10 @@ func (h History) Join(g History) History {
 
 // Add returns h extended by d and all earlier dots of d's actor.
 func (h History) Add(d Dot) History {
+	if len(h.V) == 1 && h.V[0].Actor == d.Actor && h.V[0].Stamp < d.Stamp {
+		// This is the fast path for a key with a single writer, such as Paxos.
+		return History{h.Floor, []Dot{d}}
+	}
 	return h.Join(History{V: []Dot{d}})
 }
 

@@ -19,6 +19,16 @@ const (
 	singleFlagsAt   = singleSiblingAt + dotBytes
 )
 
+// parseSingleActorHistory reports whether b is a valid history with one version vector entry, and returns its dots.
+func parseSingleActorHistory(b []byte) (floor, entry Dot, ok bool) {
+	if len(b) != singleCountAt || b[0] != format || b[1] != 1 {
+		return Dot{}, Dot{}, false
+	}
+	floor = decodeDot(b[singleFloorAt:singleEntryAt])
+	entry = decodeDot(b[singleEntryAt:singleCountAt])
+	return floor, entry, floor.Less(entry)
+}
+
 // parseSingleWrite checks whether b is a valid set that holds a single write: one sibling, whose dot is the only
 // version vector entry. If so, it returns the sibling's dot and deadline, and the offset of its value. Otherwise that
 // offset is 0, and the caller must use the general decoder, which also reports malformed input.

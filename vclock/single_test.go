@@ -81,3 +81,24 @@ func TestJoinEncodedCopiesNothingThatIsJoined(t *testing.T) {
 	require.NoError(t, err)
 	require.Same(t, &all[0], &joined[0])
 }
+
+// TestSingleActorHistory compares the fast paths for a history with one actor to the general code.
+func TestSingleActorHistory(t *testing.T) {
+	dots := []Dot{{}, {2, 1}, {3, 1}, {3, 2}, {4, 1}, {4, 2}}
+	for _, floor := range dots {
+		for _, entry := range dots {
+			encoded := AppendHistory(nil, History{floor, []Dot{entry}})
+			h, err := DecodeHistory(encoded)
+			r := reader{b: encoded}
+			want := r.readHistory()
+			require.Equal(t, r.err, err)
+			if err != nil {
+				continue
+			}
+			require.Equal(t, want, h)
+			for _, d := range dots {
+				require.Equal(t, h.Join(History{V: []Dot{d}}), h.Add(d))
+			}
+		}
+	}
+}
