@@ -167,9 +167,10 @@ func (w *writer) writeElement(e element) {
 	}
 }
 
-func (w *writer) writeString(s string) {
-	w.writeCount(len(s))
-	w.b = append(w.b, s...)
+func (w *writer) writeString(s string) { w.b = appendString(w.b, s) }
+
+func appendString(dst []byte, s string) []byte {
+	return append(binary.AppendUvarint(dst, uint64(len(s))), s...)
 }
 
 func (w *writer) writeContent(k Kind, s *stateContent) {
@@ -265,26 +266,27 @@ func (m *Mutation) Append(dst []byte) []byte {
 	case m.TTL != 0:
 		dst = binary.AppendVarint(append(dst, formatTTL), int64(m.TTL))
 	}
-	w := writer{b: append(dst, format, byte(m.Kind), byte(m.Field.Kind))}
-	w.writeString(m.Field.Name)
+	// A writer would move dst to the heap.
+	dst = append(dst, format, byte(m.Kind), byte(m.Field.Kind))
+	dst = appendString(dst, m.Field.Name)
 	switch {
 	case m.Remove:
-		w.b = append(w.b, actionRemove)
+		dst = append(dst, actionRemove)
 	case m.targetKind() == CounterKind:
-		w.b = binary.AppendVarint(append(w.b, actionCount), m.Delta)
-		w.writeString(m.Request)
+		dst = binary.AppendVarint(append(dst, actionCount), m.Delta)
+		dst = appendString(dst, m.Request)
 	case m.targetKind() == SetKind:
-		w.b = append(w.b, actionChange)
+		dst = append(dst, actionChange)
 		for _, names := range [...][]string{m.Add, m.Drop} {
-			w.writeCount(len(names))
+			dst = binary.AppendUvarint(dst, uint64(len(names)))
 			for _, name := range names {
-				w.writeString(name)
+				dst = appendString(dst, name)
 			}
 		}
 	default:
-		w.b = append(append(w.b, actionAssign), m.Value...)
+		dst = append(append(dst, actionAssign), m.Value...)
 	}
-	return w.b
+	return dst
 }
 
 // DecodeMutation decodes the output of Mutation.Append. It rejects any other input, and mutations that fail Check.
