@@ -30,8 +30,9 @@ type strongMutation struct {
 	// Mutation is the change to apply. For a Redis script it describes the items that the script added, and is nil
 	// if there are none.
 	*crdt.Mutation
-	dots  []vclock.Dot // the write IDs that the mutation has used in its attempts so far
-	value valueBuffer  // scratch space for the new value
+	dots   []vclock.Dot  // the write IDs that the mutation has used in its attempts so far
+	oneDot [1]vclock.Dot // backs the dots slice, so that the first attempt needs no allocation for it
+	value  valueBuffer   // scratch space for the new value
 }
 
 // lastUsableStamp is the highest timestamp that a mutation accepts in a stored CRDT, which leaves room to increment
@@ -43,6 +44,9 @@ const lastUsableStamp = math.MaxUint64 - 1<<32
 // Paxos ballot number, raised if necessary to exceed the given timestamp.
 func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint64) vclock.Dot {
 	d := paxos.WriteIDForBallot(max(prepared.Ballot, above+1))
+	if c.dots == nil {
+		c.dots = c.oneDot[:0]
+	}
 	c.dots = append(c.dots, d)
 	return d
 }
