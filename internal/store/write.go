@@ -258,7 +258,7 @@ func (s *Store) validateRecord(place *Place, w *WriteBatch, r *replica.KeyRecord
 	}
 	if w.Origin != Local {
 		// This node's future timestamps must be higher than those of all records that it stores.
-		if err := s.Clock.ObserveRecord(&r.Record); err != nil {
+		if err := s.Clock.Observe(max(r.Dot.Stamp, rec.Max.Stamp)); err != nil {
 			return rec, replica.ClockSkew
 		}
 	}
