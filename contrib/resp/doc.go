@@ -10,8 +10,7 @@
 // Transactions, Lua scripts and conditional commands such as SET NX are atomic on one key, even if a member fails.
 // docs/redis.md lists the commands, the limits and the differences from Redis.
 //
-// The redcon library parses command arrays and encodes replies. Its server loop is not used, because it buffers
-// unlimited input and output.
+// The redcon library encodes replies. Its server loop is not used, because it buffers unlimited input and output.
 //
 // # Implementation
 //

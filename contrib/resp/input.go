@@ -4,9 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"math"
-	"strconv"
-
-	"github.com/tidwall/redcon"
 )
 
 const (
@@ -44,8 +41,8 @@ func (l *commandLimits) exceededError() error {
 	return protocolError(fmt.Sprintf("a command has at most %d arguments and %d bytes%s", l.args, l.bytes, l.errorSuffix))
 }
 
-// An inputBuffer splits a client's input into commands. It validates each length header once, as it arrives, and
-// passes only complete commands within the limits to redcon.
+// An inputBuffer splits a client's input into commands. It validates each length header as it arrives, and splits
+// only complete commands within the limits.
 type inputBuffer struct {
 	buf []byte
 	// start is the offset of the next command in buf.
@@ -99,9 +96,7 @@ func (in *inputBuffer) nextCommand(l *commandLimits, argsBuf [][]byte) (args [][
 				args, err = splitInline(b[:in.checked])
 			}
 		} else if whole, err = in.scanArrayCommand(l); whole {
-			if _, args, _, _, err = redcon.ReadNextCommand(b[:in.checked], argsBuf); err != nil {
-				err = protocolError("an argument is longer than announced")
-			}
+			args, err = splitArray(b[:in.checked], argsBuf[:0])
 		}
 		if whole {
 			in.start += in.checked
@@ -139,6 +134,21 @@ func (in *inputBuffer) scanArrayCommand(l *commandLimits) (whole bool, err error
 	return in.remainingArgs == 0 && in.checked <= len(b), nil
 }
 
+// splitArray appends the arguments of a command to args. scanArrayCommand must have validated the command's headers.
+func splitArray(command []byte, args [][]byte) ([][]byte, error) {
+	_, size, _ := parseLengthHeader(command, '*')
+	for rest := command[size:]; len(rest) > 0; {
+		n, start, _ := parseLengthHeader(rest, '$')
+		end := start + n
+		if !startsWithCRLF(rest[end:]) {
+			return nil, protocolError("an argument is longer than announced")
+		}
+		args = append(args, rest[start:end])
+		rest = rest[end+len("\r\n"):]
+	}
+	return args, nil
+}
+
 // skipOversizedCommand discards the buffered part of an oversized command.
 func (in *inputBuffer) skipOversizedCommand() error {
 	for {
@@ -167,17 +177,32 @@ func parseLengthHeader(b []byte, typeByte byte) (n, size int, err error) {
 	if b[0] != typeByte {
 		return 0, 0, protocolError(fmt.Sprintf("expected %q, got %q", typeByte, b[0]))
 	}
-	size = 1 + bytes.IndexByte(b[:min(len(b), maxHeaderBytes)], '\n')
-	if size == 0 && len(b) < maxHeaderBytes {
-		return 0, 0, nil
+	b = b[:min(len(b), maxHeaderBytes)]
+	n, digits := parseLeadingDigits(b[1:])
+	if digits > 0 && startsWithCRLF(b[1+digits:]) {
+		return n, 1 + digits + len("\r\n"), nil
 	}
-	if size > 0 && b[size-2] == '\r' {
-		if n, err := strconv.ParseUint(string(b[1:size-2]), 10, 31); err == nil {
-			return int(n), size, nil
-		}
+	if len(b) < maxHeaderBytes && bytes.IndexByte(b, '\n') < 0 {
+		return 0, 0, nil
 	}
 	return 0, 0, protocolError("invalid length")
 }
+
+// parseLeadingDigits returns the decimal number at the start of b and its number of digits. It reports no digits if the
+// number exceeds math.MaxInt32.
+func parseLeadingDigits(b []byte) (n, digits int) {
+	var sum int64
+	for digits < len(b) && '0' <= b[digits] && b[digits] <= '9' {
+		sum = 10*sum + int64(b[digits]-'0')
+		if sum > math.MaxInt32 {
+			return 0, 0
+		}
+		digits++
+	}
+	return int(sum), digits
+}
+
+func startsWithCRLF(b []byte) bool { return len(b) >= 2 && b[0] == '\r' && b[1] == '\n' }
 
 func (in *inputBuffer) scanInlineCommand(l *commandLimits) (whole bool, err error) {
 	text, _, whole := bytes.Cut(in.pending()[in.checked:], []byte("\n"))
