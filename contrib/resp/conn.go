@@ -106,33 +106,45 @@ func (c *conn) serve() {
 // processInput executes all complete commands in the input buffer and sends their replies.
 func (c *conn) processInput() {
 	for !c.ended {
-		l := &clientLimits
-		if !c.isAuthenticated() {
-			l = &preAuthLimits
-		}
-		r := newRequest(c)
-		r.args, r.err = c.in.nextCommand(l, r.argsBuf[:0])
-		if len(r.args) > 0 {
-			c.dispatch(r)
-			continue
-		}
-		c.drainQueue()
-		switch {
-		case r.err == nil:
-			r.free()
+		processed := c.in.hasPartialCommand() && c.processNextCommand()
+		if !processed {
+			c.drainQueue()
 			c.flushRepliesAndMaybeClose()
 			return
-		case r.err == errSkipping:
-			// The client already has an error reply for the skipped command.
-			c.closeGracefully()
-		case c.in.skipping:
-			c.tx.aborted = c.tx.open
-			c.appendRepliesAndFree(r)
-		default:
-			c.appendRepliesAndFree(r)
-			c.closeGracefully()
 		}
 	}
+}
+
+// processNextCommand dispatches or rejects the next command in the input buffer. It returns false if more input is
+// needed.
+func (c *conn) processNextCommand() (processed bool) {
+	l := &clientLimits
+	if !c.isAuthenticated() {
+		l = &preAuthLimits
+	}
+	r := newRequest(c)
+	r.args, r.err = c.in.nextCommand(l, r.argsBuf[:0])
+	if len(r.args) > 0 {
+		c.dispatch(r)
+		return true
+	}
+	if r.err == nil {
+		r.free()
+		return false
+	}
+	c.drainQueue()
+	switch {
+	case r.err == errSkipping:
+		// The client already has an error reply for the skipped command.
+		c.closeGracefully()
+	case c.in.skipping:
+		c.tx.aborted = c.tx.open
+		c.appendRepliesAndFree(r)
+	default:
+		c.appendRepliesAndFree(r)
+		c.closeGracefully()
+	}
+	return true
 }
 
 // handshake performs the TLS handshake and reports whether the client may continue. If certificates are the only

@@ -68,9 +68,10 @@ func newRequest(c *conn) *request {
 }
 
 func (r *request) free() {
-	*r = (request{reply: r.reply[:0]})
-	if cap(r.reply) > flushBytes {
-		r.reply = nil
+	reply := r.reply
+	*r = request{}
+	if cap(reply) <= flushBytes {
+		r.reply = reply[:0]
 	}
 	requestPool.Put(r)
 }
