@@ -15,10 +15,10 @@ func get(r *request) error {
 	if err != nil {
 		return err
 	}
-	return r.appendStringReply(v)
+	return r.appendStringReply(&v)
 }
 
-func (r *request) appendStringReply(v value) error {
+func (r *request) appendStringReply(v *value) error {
 	text, err := v.text()
 	if err == nil {
 		err = r.reserveReplyMemory(len(text))
@@ -44,7 +44,8 @@ func tryRunGetsAsBatch(rs []*request) bool {
 		index := keyIndexes[i]
 		r.err = failures[index]
 		if r.err == nil {
-			r.err = r.appendStringReply(valueOf(items[index]))
+			v := valueOf(items[index])
+			r.err = r.appendStringReply(&v)
 		}
 		fits = r.err != errNoReplyMemory
 	}

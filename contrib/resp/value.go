@@ -25,24 +25,32 @@ type value struct {
 	keyVersion kvstore.Version
 }
 
-func valueOf(it kvstore.Item) value {
-	v := value{Item: it, keyVersion: it.Version}
-	if crdt.Encoded(it.Value) {
+func valueOf(it kvstore.Item) (v value) {
+	v.Item = it
+	v.decodeItem()
+	return v
+}
+
+// decodeItem completes a value in which only Item is set. It works in place, because a value is costly to copy.
+func (v *value) decodeItem() {
+	v.keyVersion = v.Version
+	if crdt.Encoded(v.Value) {
 		// A malformed encoding is treated as a string.
-		v.state, _ = crdt.DecodeNoCopy(it.Value)
+		v.state, _ = crdt.DecodeNoCopy(v.Value)
 	}
 	// If a SET raced with a CRDT mutation or an EXPIRE, the key has several siblings. Show the SET's value, as if
 	// the SET had come last. Otherwise an acknowledged SET would be lost.
-	for _, s := range it.Siblings() {
+	for _, s := range v.Siblings() {
 		dot := s.Version.Clock().Max()
-		plain := dot == it.Version.Clock().Past.Floor
+		plain := dot == v.Version.Clock().Past.Floor
 		// Next to a CRDT, the SET's value is the string that the CRDT has not seen. Among strings, it is the one
 		// written by a plain put.
 		if !crdt.Encoded(s.Value) && !v.state.Context().Contains(dot) && (plain || (v.state.Kind() != 0 && len(s.Value) > 0)) {
-			return value{Item: s, keyVersion: it.Version}
+			v.Item = s
+			v.state = crdt.State{}
+			return
 		}
 	}
-	return v
 }
 
 // exists reports whether the key exists for Redis clients, to whom an empty set or map is a missing key.
@@ -94,12 +102,13 @@ func (v *value) text() ([]byte, error) {
 
 // loadValue reads a key. A missing key is not an error. The value's memory stays reserved until releaseReadMemory is
 // called or the command ends.
-func (r *request) loadValue(key string, level kvstore.Consistency) (value, error) {
+func (r *request) loadValue(key string, level kvstore.Consistency) (v value, err error) {
 	if r.pending != nil {
 		return r.pending.value, nil
 	}
-	it, err := r.loadItem(key, level)
-	return valueOf(it), err
+	v.Item, err = r.loadItem(key, level)
+	v.decodeItem()
+	return v, err
 }
 
 // loadItem reads a key from the node without decoding its value. A missing key is not an error.
