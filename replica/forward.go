@@ -150,7 +150,8 @@ func (q *ForwardRequest) AppendHead(dst []byte) ([]byte, error) {
 
 // DecodeForward decodes a forwarded call. Its slices alias b.
 func DecodeForward(b []byte) (ForwardRequest, error) {
-	head, rest, err := decodeRequest(b)
+	var head Request
+	rest, err := head.decodeHeaderAndKey(b)
 	if err != nil {
 		return ForwardRequest{}, err
 	}

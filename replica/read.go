@@ -73,17 +73,19 @@ func (r *Read) Answer(owner int, rec Record) {
 		r.answered |= bit
 		return
 	}
+	if r.answered == r.digests {
+		// This is the first full record, so there is nothing to merge it with.
+		r.answered |= bit
+		r.merged = rec
+		r.holders = bit
+		return
+	}
 	merged, err := r.mergeAnswer(rec)
 	if err != nil {
 		r.Damaged(owner)
 		return
 	}
 	r.answered |= bit
-	if r.answered&^r.digests == bit {
-		r.merged = merged
-		r.holders = bit
-		return
-	}
 	if !merged.Same(r.merged) {
 		r.holders = 0
 	}

@@ -179,8 +179,8 @@ func (q *Request) AppendWriteHead(dst []byte) []byte {
 }
 
 // DecodeRead decodes a read request. Key aliases b.
-func DecodeRead(b []byte) (Request, error) {
-	q, rest, err := decodeRequest(b)
+func DecodeRead(b []byte) (q Request, err error) {
+	rest, err := q.decodeHeaderAndKey(b)
 	if err == nil && len(rest) != 0 {
 		err = ErrMalformed
 	}
@@ -188,42 +188,47 @@ func DecodeRead(b []byte) (Request, error) {
 }
 
 // DecodeWrite decodes a write request. Key and value alias b.
-func DecodeWrite(b []byte) (Request, error) {
-	q, rest, err := decodeRequest(b)
+func DecodeWrite(b []byte) (q Request, err error) {
+	rest, err := q.decodeHeaderAndKey(b)
 	if err != nil {
-		return Request{}, err
+		return q, err
 	}
-	q.Record, err = decodeRecord(rest)
-	if err == nil && (!q.Record.Found() || q.Digest || q.Firm) {
-		err = ErrMalformed
+	if valid := q.Record.decodeStoredHeader(rest); !valid {
+		return q, ErrMalformed
 	}
-	return q, err
+	q.Record.Value = rest[recordHeaderSize:]
+	if q.Digest || q.Firm {
+		return q, ErrMalformed
+	}
+	return q, nil
 }
 
 // KeyOf returns the key of an encoded read or write request, or nil if encodedRequest is malformed. The result
 // aliases encodedRequest.
 func KeyOf(encodedRequest []byte) []byte {
-	q, _, _ := decodeRequest(encodedRequest)
+	var q Request
+	_, _ = q.decodeHeaderAndKey(encodedRequest)
 	return q.Key
 }
 
-func decodeRequest(b []byte) (Request, []byte, error) {
+// decodeHeaderAndKey sets all fields of q except Record, and returns the bytes after the key. It leaves q unchanged
+// on error.
+func (q *Request) decodeHeaderAndKey(b []byte) (rest []byte, err error) {
 	if len(b) < requestHeaderSize {
-		return Request{}, nil, ErrMalformed
+		return nil, ErrMalformed
 	}
 	n := int(binary.LittleEndian.Uint16(b[25:]))
 	if n == 0 || len(b) < requestHeaderSize+n || b[24]&^(flagRepair|flagWantDigest|flagFirm) != 0 {
-		return Request{}, nil, ErrMalformed
+		return nil, ErrMalformed
 	}
-	return Request{
-		To:     binary.LittleEndian.Uint64(b),
-		Epoch:  binary.LittleEndian.Uint64(b[8:]),
-		Stamp:  binary.LittleEndian.Uint64(b[16:]),
-		Repair: b[24]&flagRepair != 0,
-		Digest: b[24]&flagWantDigest != 0,
-		Firm:   b[24]&flagFirm != 0,
-		Key:    b[requestHeaderSize : requestHeaderSize+n : requestHeaderSize+n],
-	}, b[requestHeaderSize+n:], nil
+	q.To = binary.LittleEndian.Uint64(b)
+	q.Epoch = binary.LittleEndian.Uint64(b[8:])
+	q.Stamp = binary.LittleEndian.Uint64(b[16:])
+	q.Repair = b[24]&flagRepair != 0
+	q.Digest = b[24]&flagWantDigest != 0
+	q.Firm = b[24]&flagFirm != 0
+	q.Key = b[requestHeaderSize : requestHeaderSize+n : requestHeaderSize+n]
+	return b[requestHeaderSize+n:], nil
 }
 
 func appendRecordHeader(dst []byte, r Record) []byte {
