@@ -88,7 +88,7 @@ func (s *Store) visitInMemory(token uint64, key []byte, assessUncertainty bool, 
 		}
 		c := LocalRecord{Horizon: HorizonDot(horizon)}
 		if found {
-			c.Record = ToReplicaRecord(rec)
+			FillReplicaRecord(&c.Record, &rec)
 		}
 		if assessUncertainty {
 			c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)

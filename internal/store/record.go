@@ -12,9 +12,15 @@ import (
 
 // toLSMRecord converts r to an lsm.Record that shares its key and value. It returns an error if a causal value
 // cannot be decoded.
-func toLSMRecord(r *replica.KeyRecord) (lsm.Record, error) {
-	rec := lsm.Record{Token: lsm.Token(r.Key), Key: r.Key, Min: r.Dot, Max: r.Dot, Kind: lsm.Value, Deadline: r.Deadline, Value: r.Value}
-	var err error
+func toLSMRecord(r *replica.KeyRecord) (rec lsm.Record, err error) {
+	// Setting the fields one by one saves every write two copies of the struct.
+	rec.Token = lsm.Token(r.Key)
+	rec.Key = r.Key
+	rec.Min = r.Dot
+	rec.Max = r.Dot
+	rec.Kind = lsm.Value
+	rec.Deadline = r.Deadline
+	rec.Value = r.Value
 	switch {
 	case r.Causal:
 		rec.Kind = lsm.Causal

@@ -96,7 +96,7 @@ func (t *Table) shard(token uint64) *shard { return &t.shards[t.shardOf(token)] 
 func (t *Table) shardOf(token uint64) uint64 { return base.MixToken(token) >> t.shift }
 
 // Get returns the record for a key. Its slices point into the memtable and stay unchanged until Free.
-func (t *Table) Get(token uint64, key []byte) (base.Record, bool) {
+func (t *Table) Get(token uint64, key []byte) (r base.Record, found bool) {
 	if !t.nonEmpty.Load() {
 		return base.Record{}, false // Avoid a CPU cache miss on an empty index.
 	}
@@ -104,7 +104,8 @@ func (t *Table) Get(token uint64, key []byte) (base.Record, bool) {
 	if p == 0 {
 		return base.Record{}, false
 	}
-	return m.recordAt(p), true
+	m.decodeRecord(p, &r)
+	return r, true
 }
 
 // Apply merges a copy of r into the memtable. If the memtable already held a newer write for the key, Apply returns
@@ -129,7 +130,8 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 			s.mu.liveKeyDelta += 2*oneIfUserKeyWithValue(r) - oneIfUserKey(r)
 			break
 		}
-		old := m.recordAt(p)
+		var old base.Record
+		m.decodeRecord(p, &old)
 		if r.Max.Less(old.Max) {
 			newer = old.Max
 		}
