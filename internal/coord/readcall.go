@@ -114,7 +114,7 @@ func (c *Coordinator) newReadCall(slot *run.PoolSlot[readCall]) *readCall {
 func (c *readCall) read(
 	ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool,
 	f *QuorumFailure, start, deadline time.Time,
-) readResult {
+) (out readResult) {
 	defer c.release()
 	c.refs.Store(1)
 	c.op = replica.OpRead
@@ -183,7 +183,8 @@ func (c *readCall) read(
 		c.markSilentOwnersSlowLocked(run.Now())
 	}
 	isClear := s.Settle()
-	out := readResult{
+	joined := s.Joined()
+	out = readResult{
 		Verdict:              s.Verdict(),
 		start:                start,
 		holders:              s.HolderSet(),
@@ -194,7 +195,7 @@ func (c *readCall) read(
 		gcAdvancedDuringRead: s.SpansRound() && defences.SpannedRound,
 		digestMismatch:       !isClear,
 		allDamaged:           s.AllDamaged(),
-		olderThanGCHorizon:   s.Joined().Dot.Stamp <= c.horizon,
+		olderThanGCHorizon:   joined.Dot.Stamp <= c.horizon,
 		ownerReconnected:     c.ownerReconnected,
 		epoch:                c.epoch,
 	}
@@ -205,7 +206,6 @@ func (c *readCall) read(
 		f.Received = s.Answered()
 		f.Replicas = ReplicaErrors(targets[:c.asked], c.answers, start)
 	}
-	joined := s.Joined()
 	horizon := s.Horizon()
 	if !out.agreed && isClear && paxos.HasReproposedValue(&joined) {
 		joined = c.dropResurrectedValuesLocked(joined, &out)

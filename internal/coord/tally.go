@@ -144,8 +144,8 @@ func (t *writeTally) recordAnswer(targetIndex int, a writeReply) {
 }
 
 func (t *writeTally) recordAnswerAndLatency(took time.Duration, targetIndex int, a writeReply) {
-	a = t.reclassifyAckOrRejection(a)
-	t.noteWhetherWriteWasVisible(targetIndex, a)
+	t.reclassifyAckOrRejection(&a)
+	t.noteWhetherWriteWasVisible(targetIndex, &a)
 
 	rejects := a.err == errs.Superseded
 	byBallot := t.isAccept || (t.orderedWithPaxos && a.newer.Strong())
@@ -177,10 +177,11 @@ func (t *writeTally) recordAnswerAndLatency(took time.Duration, targetIndex int,
 
 // reclassifyAckOrRejection adjusts an owner's reply using facts that only the coordinator knows, such as the consistency
 // level. An acknowledgement may become a rejection, and vice versa.
-func (t *writeTally) reclassifyAckOrRejection(a writeReply) writeReply {
+func (t *writeTally) reclassifyAckOrRejection(a *writeReply) {
 	rejectedByRangePromise := t.isReadRepair && a.err == errs.Superseded && !a.newer.IsZero()
 	if rejectedByRangePromise && t.ignoresForgottenPromises {
-		return writeReply{}
+		*a = writeReply{}
+		return
 	}
 	if a.contested && t.orderedWithPaxos && defences.CausalVotes {
 		// The owner stored this causal write while a Paxos ballot was in progress. The ballot may have read the key
@@ -193,12 +194,11 @@ func (t *writeTally) reclassifyAckOrRejection(a writeReply) writeReply {
 		a.err = errs.Superseded
 		t.overwritten = true
 	}
-	return a
 }
 
 // noteWhetherWriteWasVisible records whether one owner ever made the write visible to readers. An acknowledgement means that
 // it did. A rejection says yes, no, or that the owner no longer knows.
-func (t *writeTally) noteWhetherWriteWasVisible(targetIndex int, a writeReply) {
+func (t *writeTally) noteWhetherWriteWasVisible(targetIndex int, a *writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
 	if votes || rejects {
