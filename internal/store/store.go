@@ -116,8 +116,8 @@ func Open(life *run.Lifecycle, cfg Config) (*Store, error) {
 }
 
 func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
-	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
-	s.peerReaders = run.NewWorkers(run.MaxWorkers)
+	s := &Store{life: life, cfg: cfg, readers: run.NewReusedWorkers(MaxReaders), changing: run.NewSemaphore(1)}
+	s.peerReaders = run.NewReusedWorkers(run.MaxWorkers)
 	s.siblingCleanups = run.NewWorkers(maxSiblingCleanups)
 	s.Self = LocalNode{ID: cfg.NodeID, Named: cfg.NodeID != "", seed: cfg.Seed, listen: cfg.Listen}
 	s.Moves.tables = run.NewSemaphore(1)
