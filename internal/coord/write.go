@@ -62,7 +62,6 @@ func (w *Write) newQuorumFailure() QuorumFailure {
 
 // Put performs a put or a delete and returns its version.
 func (c *Coordinator) Put(ctx context.Context, w *Write) (vclock.Version, error) {
-	run.GrowStack()
 	c.awaitClocksForTTL(ctx, w)
 	c.recordWriteMetrics(w)
 	return c.put(ctx, w)
