@@ -4,7 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"time"
 )
 
@@ -83,11 +87,41 @@ func (c *cluster) measureOnLargeData(ctx context.Context, o options, w workload)
 		}
 		c.hasCollections = true
 	}
+	if err := c.loadIntoPageCache(); err != nil {
+		return outcome{}, err
+	}
 	r, err := c.measureSteady(ctx, o, w)
 	if err != nil {
 		return r, err
 	}
 	return r, c.awaitQuiet(ctx)
+}
+
+// loadIntoPageCache reads all files of the nodes. Some virtual machines evict pages that have been unused for a few
+// minutes, as a cluster's are while other systems take their turns.
+func (c *cluster) loadIntoPageCache() error {
+	return runConcurrently(len(c.nodes), func(i int) error {
+		return filepath.WalkDir(c.nodes[i].config.Dir, func(path string, entry fs.DirEntry, err error) error {
+			if err == nil && entry.Type().IsRegular() {
+				err = readAndDiscard(path)
+			}
+			// A node may delete a file at any time, and a process with only callers has no directory.
+			if errors.Is(err, fs.ErrNotExist) {
+				return nil
+			}
+			return err
+		})
+	})
+}
+
+func readAndDiscard(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	_, err = io.Copy(io.Discard, f)
+	return err
 }
 
 // awaitQuiet waits until the cluster uses almost no CPU, or until maxQuietWait has passed.
