@@ -147,7 +147,12 @@ func (b *Buffer) reserve(g *CommitGroup, n int) {
 	if n <= cap(g.Bytes)-len(g.Bytes) {
 		return
 	}
-	more := offheap.AllocLowLatency(max(len(g.Bytes)+n, min(2*cap(g.Bytes), b.limit+initialBufferBytes)))
+	needed := len(g.Bytes) + n
+	if needed >= b.limit {
+		// Include the reserve for small batches. Otherwise each page of them would copy the whole buffer.
+		needed += b.limit / smallReserveDivisor
+	}
+	more := offheap.AllocLowLatency(max(needed, min(2*cap(g.Bytes), b.limit+initialBufferBytes)))
 	b.memory.Add(int64(cap(more)) - int64(cap(g.Bytes)))
 	copied := copy(more, g.Bytes)
 	offheap.Free(g.Bytes)

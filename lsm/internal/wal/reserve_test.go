@@ -26,3 +26,22 @@ func TestLargeBatchesDoNotCrowdOutSmallOnes(t *testing.T) {
 		b.TakeGroup()
 	}
 }
+
+func TestFillingTheReserveGrowsTheBufferAtMostOnce(t *testing.T) {
+	const limit = 4 << 20
+	for _, largeBytes := range []int{limit / 16, limit, limit + limit/2} {
+		b := NewBuffer(limit)
+		defer b.Free()
+		add := func(valueBytes int) error {
+			return b.Append(Entry{Batch: []base.Record{{Kind: base.Value, Key: []byte("key"), Value: make([]byte, valueBytes)}}})
+		}
+		for b.Bytes() < limit {
+			require.NoError(t, add(largeBytes))
+		}
+		capacities := map[int64]bool{b.MemoryBytes(): true}
+		for add(1000) == nil {
+			capacities[b.MemoryBytes()] = true
+		}
+		require.LessOrEqual(t, len(capacities), 2, "after batches of %d bytes", largeBytes)
+	}
+}
