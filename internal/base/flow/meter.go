@@ -74,8 +74,13 @@ func (m *Meter) IsLate(now, waited, roundTrip time.Duration) bool {
 
 // RecordTimeout records that a write has timed out because the owner is overloaded.
 func (m *Meter) RecordTimeout(now, waited time.Duration) {
-	if int64(waited) > m.lateAfter.Load() || age(now, m.lateAt.Load()) >= forgetAfter {
+	longest := time.Duration(m.lateAfter.Load())
+	switch {
+	case waited > longest, age(now, m.lateAt.Load()) >= forgetAfter:
 		m.lateAfter.Store(int64(waited))
+	case longest > 2*waited:
+		// The timeouts of much less patient callers would otherwise keep the limit of patient ones in force forever.
+		return
 	}
 	m.lateAt.Store(int64(now))
 }
