@@ -19,7 +19,7 @@ type encodedFields struct {
 	// starts holds the offset of each field in b, followed by the end of the last field.
 	starts []uint32
 	// cache holds each field that has been looked up. It is nil if the map aliases its caller's bytes, since such a
-	// map is usually read only once.
+	// map is usually read only once. The entries lie beyond its length of 0, where reflect.DeepEqual does not see them.
 	cache []atomic.Pointer[stateContent]
 }
 
@@ -92,10 +92,11 @@ func (e *encodedFields) decodeCached(i int) stateContent {
 	if e.cache == nil {
 		return e.decode(i)
 	}
-	if e.cache[i].Load() == nil {
-		e.cache[i].Store(new(e.decode(i)))
+	entry := &e.cache[:e.len()][i]
+	if entry.Load() == nil {
+		entry.Store(new(e.decode(i)))
 	}
-	return *e.cache[i].Load()
+	return *entry.Load()
 }
 
 // A dotPosition locates a dot in an encoded map.

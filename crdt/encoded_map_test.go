@@ -152,7 +152,7 @@ func TestDecodedMapDoesNotAliasItsInput(t *testing.T) {
 	require.Equal(t, s.Append(nil), decoded.Append(nil))
 }
 
-// A State is shared between goroutines, so reading a field must not change its index.
+// Programs compare states with reflect.DeepEqual, so reading a field must not change the result.
 func TestReadingFieldsLeavesTheMapUnchanged(t *testing.T) {
 	m := Mutation{Kind: MapKind, Field: Field{"f", SetKind}, Add: []string{"a", "b", "c"}}
 	s, err := State{}.Apply(m, vclock.Dot{Stamp: 1})
@@ -160,7 +160,6 @@ func TestReadingFieldsLeavesTheMapUnchanged(t *testing.T) {
 	read := reencoded(t, s)
 	set, _ := read.Field(m.Field)
 	require.Equal(t, m.Add, set.Elements())
-	clear(read.store.fields.encoded.cache)
 	require.Equal(t, reencoded(t, s), read)
 }
 

@@ -221,7 +221,7 @@ func Decode(b []byte) (State, error) {
 	s, err := DecodeNoCopy(b)
 	if e := s.store.fields.encoded; e != nil {
 		e.b = bytes.Clone(e.b)
-		e.cache = make([]atomic.Pointer[stateContent], e.len())
+		e.cache = make([]atomic.Pointer[stateContent], 0, e.len())
 	}
 	return s, err
 }
