@@ -1,6 +1,7 @@
 package client
 
 import (
+	"errors"
 	"sync/atomic"
 
 	"example.com/kvstore/internal/base/errs"
@@ -12,6 +13,12 @@ import (
 
 // defaultProbeKey is read if no call has been overdue at the node. The key need not exist.
 const defaultProbeKey = "kvstore-client-probe"
+
+// The tag of a probe tells which key it reads.
+const (
+	tagDefaultKey = iota
+	tagOverdueKey
+)
 
 // An isolationCheck finds out whether a node at which calls keep failing is cut off from the other members.
 //
@@ -25,30 +32,41 @@ type isolationCheck struct {
 	isProbing  atomic.Bool
 	// key is the key of the latest overdue call, or nil. A client with limited grants may not read defaultProbeKey.
 	key atomic.Pointer[string]
+	// wasDenied is indexed by tag. A denied probe is not repeated, because each one puts a warning in the audit log.
+	wasDenied [2]atomic.Bool
 }
 
 func (c *isolationCheck) setProbeKey(key string) { c.key.Store(&key) }
 
 // probeIfSuspected sends a probe unless one is in flight. It does not wait for the answer.
 func (c *isolationCheck) probeIfSuspected(peer *transport.Peer) {
-	if !c.isSuspected.Load() || !c.isProbing.CompareAndSwap(false, true) {
+	if !c.isSuspected.Load() {
 		return
 	}
 	q := wire.Request{Op: wire.Get}
 	q.Key = defaultProbeKey
+	tag := uint64(tagDefaultKey)
 	if key := c.key.Load(); key != nil {
 		q.Key = *key
+		tag = tagOverdueKey
+	}
+	if c.wasDenied[tag].Load() || !c.isProbing.CompareAndSwap(false, true) {
+		return
 	}
 	// An outage of another data centre is no reason to prefer one local node to another.
 	q.Level = coord.LocalQuorum
-	if err := peer.Call(uint8(q.Op), run.Now().Add(wire.Heartbeat), nil, q.Append(nil), c, 0); err != nil {
+	if err := peer.Call(uint8(q.Op), run.Now().Add(wire.Heartbeat), nil, q.Append(nil), c, tag); err != nil {
 		c.isProbing.Store(false)
 	}
 }
 
 // Complete receives a probe's reply from the transport.
-func (c *isolationCheck) Complete(_ uint64, reply []byte, err error) {
-	isIsolated := showsIsolation(decodeReplyOrError(reply, err))
+func (c *isolationCheck) Complete(tag uint64, reply []byte, err error) {
+	answer := decodeReplyOrError(reply, err)
+	if errors.Is(answer.Err, ErrDenied) {
+		c.wasDenied[tag].Store(true)
+	}
+	isIsolated := showsIsolation(answer)
 	c.isIsolated.Store(isIsolated)
 	c.isSuspected.Store(isIsolated)
 	c.isProbing.Store(false)

@@ -1,6 +1,9 @@
 package client_test
 
 import (
+	"bytes"
+	"log/slog"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -61,4 +64,31 @@ func TestIsolatedNodeIsAvoidedUntilItRecovers(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A denialCounter counts the denials in the audit log that is written to it.
+type denialCounter struct{ atomic.Int64 }
+
+func (d *denialCounter) Write(line []byte) (int, error) {
+	d.Add(int64(bytes.Count(line, []byte("access denied"))))
+	return len(line), nil
+}
+
+func TestDeniedProbeIsNotRepeated(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
+	var denials denialCounter
+	options := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
+		o.Grants = []kvstore.Grant{{Name: "app", Tokens: []string{"app-token"}, Write: []string{"key/"}}}
+		o.Audit = slog.New(slog.NewTextHandler(&denials, nil))
+	}}
+	sim.RunWhenReady(t, options, func(t *testing.T, c *kvtest.Cluster) {
+		cl := c.Client(&client.Options{Token: "app-token"})
+		c.Stop(2)
+		for i := range 100 {
+			_, err := cl.Put(ctx, key(i), nil, kvstore.All)
+			require.Error(t, err)
+			time.Sleep(100 * time.Millisecond)
+		}
+		require.LessOrEqual(t, denials.Load(), int64(len(c.Running())))
+	})
 }
