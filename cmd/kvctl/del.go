@@ -152,7 +152,7 @@ func (d *bulkDelete) forEachBatch(
 		size = 0
 	}
 	if len(keys) > 0 {
-		locks.readCandidates(ctx)
+		locks.readCandidatesUpTo(ctx, maxLockCheckKeys)
 		if err := handle(keys); err != nil {
 			return handled, cmp.Or(failed, err)
 		}

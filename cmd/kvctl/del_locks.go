@@ -37,10 +37,15 @@ func (f *lockFinder) add(it kvstore.Item) {
 	}
 }
 
-// readCandidates reads the candidates of a batch that expire first, because a lock usually has a short TTL.
+// readCandidates reads some candidates of a batch, and leaves the rest of maxLockCheckKeys to later batches.
 func (f *lockFinder) readCandidates(ctx context.Context) {
+	f.readCandidatesUpTo(ctx, min(f.readKeys+lockChecksPerBatch, maxLockCheckKeys))
+}
+
+// readCandidatesUpTo reads the candidates of a batch until f.readKeys reaches limit. It begins with those that expire
+// first, because a lock usually has a short TTL.
+func (f *lockFinder) readCandidatesUpTo(ctx context.Context, limit int) {
 	slices.SortFunc(f.candidates, func(a, b kvstore.Item) int { return a.Expires.Compare(b.Expires) })
-	limit := min(f.readKeys+lockChecksPerBatch, maxLockCheckKeys)
 	for len(f.candidates) > 0 && f.readKeys < limit && f.readBytes < maxLockCheckBytes {
 		keys := make([]string, min(lockChecksPerCall, limit-f.readKeys, len(f.candidates)))
 		for i := range keys {

@@ -59,3 +59,16 @@ func TestSearchFindsALockAmongManySessions(t *testing.T) {
 	defer held.Release(t.Context())
 	require.Regexp(t, `held locks, such as "app/job".*\n.* skipped`, runTransfer(t, db, 0, "del", "--prefix", "app/", "--dry-run"))
 }
+
+func TestSearchOfFewKeysFindsALockThatExpiresLast(t *testing.T) {
+	t.Parallel()
+	db := listeningNode(t, kvstore.LastWriterWins)
+	for i := range maxLockCheckKeys - 1 {
+		_, err := db.Put(t.Context(), fmt.Sprint("app/", i), nil, kvstore.IfAbsent, kvstore.TTL(5*time.Minute))
+		require.NoError(t, err)
+	}
+	held, err := lock.Acquire(t.Context(), db, "app/job", 10*time.Minute)
+	require.NoError(t, err)
+	defer held.Release(t.Context())
+	require.Contains(t, runTransfer(t, db, 0, "del", "--prefix", "app/", "--dry-run"), `held locks, such as "app/job"`)
+}
