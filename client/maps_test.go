@@ -113,9 +113,11 @@ func TestFieldOfAnUnusualValue(t *testing.T) {
 		put(t, db, "merged", string(merged.Append(nil)))
 		put(t, db, "siblings", string(whole.Append(nil)))
 		put(t, db, "siblings", string(concurrent.Append(nil)), kvstore.Replaces(kvstore.Version{}))
-		put(t, db, "text", strings.Repeat("x", 1000))
+		put(t, db, "text", strings.Repeat("x", 3000))
 		put(t, db, "empty", "")
-		require.NoError(t, db.Set("set").Add(ctx, strings.Repeat("x", 1000)))
+		for _, letter := range []string{"x", "y", "z"} {
+			require.NoError(t, db.Set("set").Add(ctx, strings.Repeat(letter, 1000)))
+		}
 
 		for _, k := range []string{"map", "merged", "siblings", "text", "empty", "set", "absent"} {
 			for _, name := range []string{"all kinds", strings.Repeat("x", crdt.MaxNameBytes+1)} {

@@ -10,7 +10,7 @@ import (
 
 const (
 	// minReducedMapBytes is the size from which a map is reduced to one field. Sending a smaller map costs less.
-	minReducedMapBytes = 512
+	minReducedMapBytes = 2 << 10
 	// Rebuilding one element of a set costs about as much as sending bytesPerRebuiltElement bytes.
 	bytesPerRebuiltElement = 256
 	// minFieldsToDecodeSet is the number of fields from which a set is decoded to learn its size. In a map of fewer

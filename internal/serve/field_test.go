@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/vclock"
 )
 
@@ -46,5 +47,23 @@ func TestOnlyASmallPartOfAMapIsRebuilt(t *testing.T) {
 		require.NoError(t, err)
 		_, ok := reduceToField(whole.Append(nil), c.asked.Field)
 		require.Equal(t, c.reduced, ok, c.name)
+	}
+}
+
+func TestSmallMapIsSentWhole(t *testing.T) {
+	for fieldCount, isSentWhole := range map[int]bool{10: true, 20: true, 100: false} {
+		var fields []crdt.Mutation
+		for i := range fieldCount {
+			fields = append(fields, registerOfSize(strconv.Itoa(i), 50))
+		}
+		whole, err := crdt.State{}.ApplyToFields(fields, vclock.Dot{Stamp: 1})
+		require.NoError(t, err)
+		q := wire.Request{Op: wire.Get}
+		q.Value = append([]byte(wire.FieldOf), byte(crdt.RegisterKind), '0')
+		var p wire.Reply
+		p.Item = wire.Item{Value: whole.Append(nil), Found: true}
+		wholeBytes := len(p.Item.Value)
+		maybeReduceToField(&q, &p)
+		require.Equal(t, isSentWhole, len(p.Item.Value) == wholeBytes, "%d fields", fieldCount)
 	}
 }
