@@ -185,12 +185,15 @@ func TestFindingsSayEachThingOnce(t *testing.T) {
 		{Condition: "member-down", Member: "b", Level: slog.LevelWarn, Summary: "b does not answer", Advice: "start b"},
 		{Condition: "membership", Level: slog.LevelWarn, Summary: "the membership needs attention", Advice: "start b"}}}
 	soon := &x509.Certificate{NotAfter: now.AddDate(0, 0, 1)}
-	var said []string
-	for _, f := range diagnoseCluster(s, nil, append(CertificateExpiry("node", soon), CertificateExpiry("client authority", soon)...), now) {
-		said = append(said, f.Summary)
+	summariesWith := func(use string) (said []string) {
+		for _, f := range diagnoseCluster(s, nil, CertificateExpiry(use, soon), now) {
+			said = append(said, f.Summary)
+		}
+		return said
 	}
+	require.Equal(t, []string{"b does not answer.", "The node certificate expires on 2 May 2030 at 00:00 UTC."}, summariesWith("node"))
 	require.Equal(t, []string{"a certificate of a expires.", "b does not answer.",
-		"The client authority certificate expires on 2 May 2030 at 00:00 UTC."}, said)
+		"The client authority certificate expires on 2 May 2030 at 00:00 UTC."}, summariesWith("client authority"))
 }
 
 func TestOnlyMemberIsNotSentToOtherReplicas(t *testing.T) {

@@ -39,8 +39,10 @@ const certExpiryWarningPeriod = 14 * 24 * time.Hour
 // certificates in Options.Metrics.
 func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, now time.Time) []finding {
 	var all []finding
+	isChainReported := slices.ContainsFunc(metrics, func(m Metric) bool { return isChainDueForRenewal(m, now) })
 	for _, p := range s.Problems {
-		if !repeatsMemberDown(p, s.Problems) {
+		repeatsMetric := isChainReported && p.Condition == "certificate" && p.Member == s.NodeID
+		if !repeatsMetric && !repeatsMemberDown(p, s.Problems) {
 			all = append(all, findingOf(p))
 		}
 	}
@@ -54,8 +56,7 @@ func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, 
 				"Check the CPU and memory of that machine, and the network to it."})
 		}
 	}
-	isOwnCertificate := func(p kvstore.Problem) bool { return p.Condition == "certificate" && p.Member == s.NodeID }
-	all = append(all, diagnoseCertificates(metrics, slices.ContainsFunc(s.Problems, isOwnCertificate), now)...)
+	all = append(all, diagnoseCertificates(metrics, now)...)
 	if !slices.ContainsFunc(all, func(f finding) bool { return f.Severity != severityOK }) {
 		return slices.Insert(all, 0, healthyFinding(s, members))
 	}
@@ -106,13 +107,16 @@ func severityOf(p kvstore.Problem) severity {
 	return severityTransient
 }
 
-// diagnoseCertificates returns a finding for each certificate in the metrics that expires soon. It skips the node's own
-// chain if isChainListed, that is, if the status has a problem about it.
-func diagnoseCertificates(metrics []Metric, isChainListed bool, now time.Time) (all []finding) {
+// isChainDueForRenewal reports whether m causes a finding about the node's own certificate or its authority.
+func isChainDueForRenewal(m Metric, now time.Time) bool {
+	isInChain := m.Labels["use"] == "node" || m.Labels["use"] == "authority"
+	return isInChain && diagnoseCertificates([]Metric{m}, now) != nil
+}
+
+func diagnoseCertificates(metrics []Metric, now time.Time) (all []finding) {
 	const renew = "Renew it. Once it has expired, no new connection can be made with it."
 	for _, m := range metrics {
-		isInChain := m.Labels["use"] == "node" || m.Labels["use"] == "authority"
-		if m.Name != certExpiryMetricName || (isInChain && isChainListed) {
+		if m.Name != certExpiryMetricName {
 			continue
 		}
 		end := time.Unix(int64(m.Value), 0).UTC()
