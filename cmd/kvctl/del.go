@@ -152,7 +152,7 @@ func (d *bulkDelete) forEachBatch(
 		size = 0
 	}
 	if len(keys) > 0 {
-		locks.readCandidatesUpTo(ctx, maxLockCheckKeys)
+		locks.readAtLeast(ctx, minLockChecks)
 		if err := handle(keys); err != nil {
 			return handled, cmp.Or(failed, err)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
@@ -12,10 +13,16 @@ import (
 // Values such as sessions look like locks until they are read, and a node cannot send just their start or their size.
 // These limits bound the memory and the round trips that the search for locks adds to a delete.
 const (
-	lockChecksPerCall  = 16
-	lockChecksPerBatch = 64
-	maxLockCheckKeys   = 256
-	maxLockCheckBytes  = 8 << 20
+	lockChecksPerCall = 16
+	maxLockCheckKeys  = 4096
+	maxLockCheckBytes = 15 << 20
+	maxLockCheckTime  = 2 * time.Second
+)
+
+// Over a slow link the time soon runs out, so the search reads some values regardless, and spreads them over the batches.
+const (
+	minLockChecks         = 256
+	minLockChecksPerBatch = 64
 )
 
 // A lockFinder finds the held locks among the keys of a bulk delete, whose scan returns no values.
@@ -26,6 +33,9 @@ type lockFinder struct {
 	locks      rediscopy.Tally
 
 	readKeys, readBytes int
+	readTime            time.Duration
+	// assuredKeys is the part of minLockChecks that earlier batches have used.
+	assuredKeys int
 	// unchecked counts the candidates that came after a limit was reached.
 	unchecked int
 }
@@ -37,24 +47,32 @@ func (f *lockFinder) add(it kvstore.Item) {
 	}
 }
 
-// readCandidates reads some candidates of a batch, and leaves the rest of maxLockCheckKeys to later batches.
+// readCandidates reads the candidates of a batch, and leaves a part of minLockChecks to later batches.
 func (f *lockFinder) readCandidates(ctx context.Context) {
-	f.readCandidatesUpTo(ctx, min(f.readKeys+lockChecksPerBatch, maxLockCheckKeys))
+	f.readAtLeast(ctx, minLockChecksPerBatch)
 }
 
-// readCandidatesUpTo reads the candidates of a batch until f.readKeys reaches limit. It begins with those that expire
-// first, because a lock usually has a short TTL.
-func (f *lockFinder) readCandidatesUpTo(ctx context.Context, limit int) {
+// readAtLeast reads the candidates of a batch, of which the first n are exempt from the time limit while minLockChecks
+// lasts. It begins with those that expire first, because a lock usually has a short TTL.
+func (f *lockFinder) readAtLeast(ctx context.Context, n int) {
 	slices.SortFunc(f.candidates, func(a, b kvstore.Item) int { return a.Expires.Compare(b.Expires) })
-	for len(f.candidates) > 0 && f.readKeys < limit && f.readBytes < maxLockCheckBytes {
-		keys := make([]string, min(lockChecksPerCall, limit-f.readKeys, len(f.candidates)))
+	n = min(n, len(f.candidates), minLockChecks-f.assuredKeys)
+	f.assuredKeys += n
+	assuredUntil := f.readKeys + n
+	for len(f.candidates) > 0 && f.readKeys < maxLockCheckKeys && f.readBytes < maxLockCheckBytes {
+		if f.readKeys >= assuredUntil && f.readTime >= maxLockCheckTime {
+			break
+		}
+		keys := make([]string, min(lockChecksPerCall, maxLockCheckKeys-f.readKeys, len(f.candidates)))
 		for i := range keys {
 			keys[i] = f.candidates[i].Key
 		}
 		f.candidates = f.candidates[len(keys):]
 		f.readKeys += len(keys)
+		began := time.Now()
 		// A failed read costs only the warning, and must not stop the delete.
 		items, _ := f.kv.GetMany(ctx, keys, f.level)
+		f.readTime += time.Since(began)
 		for _, it := range items {
 			f.readBytes += len(it.Value)
 			if rediscopy.IsLock(it) {

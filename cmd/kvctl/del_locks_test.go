@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,14 +17,14 @@ import (
 // A uniformStore has the same value at every key, and counts the keys that are read.
 type uniformStore struct {
 	kvstore.KV
-	value []byte
-	reads int
-	calls int
+	value     []byte
+	roundTrip time.Duration
+	reads     int
 }
 
 func (s *uniformStore) GetMany(_ context.Context, keys []string, _ ...kvstore.GetOption) (items []kvstore.Item, _ error) {
 	s.reads += len(keys)
-	s.calls++
+	time.Sleep(s.roundTrip)
 	for _, key := range keys {
 		items = append(items, kvstore.Item{Key: key, Value: s.value})
 	}
@@ -32,18 +33,29 @@ func (s *uniformStore) GetMany(_ context.Context, keys []string, _ ...kvstore.Ge
 
 func TestSearchForLocksIsLimited(t *testing.T) {
 	const batches = 10
-	for valueBytes, wantReads := range map[int]int{10: 256, 64 << 10: 128, 1_000_000: 16} {
-		store := &uniformStore{value: make([]byte, valueBytes)}
-		finder := lockFinder{kv: store}
-		for range batches {
-			finder.candidates = make([]kvstore.Item, deleteBatchKeys)
-			finder.readCandidates(t.Context())
-		}
-		require.Equal(t, wantReads, store.reads)
-		require.Less(t, store.calls, 2*batches, "each call takes a round trip")
-		var notes strings.Builder
-		finder.warn(&output{stderr: &notes})
-		require.Contains(t, notes.String(), fmt.Sprintf("skipped %d keys", batches*deleteBatchKeys-wantReads))
+	for _, test := range []struct {
+		valueBytes int
+		roundTrip  time.Duration
+		reads      int
+	}{
+		{10, time.Millisecond, 4096},
+		{10, 100 * time.Millisecond, 320 + 3*64},
+		{10, time.Second, 256},
+		{64 << 10, time.Millisecond, 240},
+		{1_000_000, time.Millisecond, 16},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			store := &uniformStore{value: make([]byte, test.valueBytes), roundTrip: test.roundTrip}
+			finder := lockFinder{kv: store}
+			for range batches {
+				finder.candidates = make([]kvstore.Item, deleteBatchKeys)
+				finder.readCandidates(t.Context())
+			}
+			require.Equal(t, test.reads, store.reads, test)
+			var notes strings.Builder
+			finder.warn(&output{stderr: &notes})
+			require.Contains(t, notes.String(), fmt.Sprintf("skipped %d keys", batches*deleteBatchKeys-test.reads))
+		})
 	}
 }
 
@@ -57,13 +69,13 @@ func TestSearchFindsALockAmongManySessions(t *testing.T) {
 	held, err := lock.Acquire(t.Context(), db, "app/job", 10*time.Minute)
 	require.NoError(t, err)
 	defer held.Release(t.Context())
-	require.Regexp(t, `held locks, such as "app/job".*\n.* skipped`, runTransfer(t, db, 0, "del", "--prefix", "app/", "--dry-run"))
+	require.Contains(t, runTransfer(t, db, 0, "del", "--prefix", "app/", "--dry-run"), `held locks, such as "app/job"`)
 }
 
 func TestSearchOfFewKeysFindsALockThatExpiresLast(t *testing.T) {
 	t.Parallel()
 	db := listeningNode(t, kvstore.LastWriterWins)
-	for i := range maxLockCheckKeys - 1 {
+	for i := range minLockChecks - 1 {
 		_, err := db.Put(t.Context(), fmt.Sprint("app/", i), nil, kvstore.IfAbsent, kvstore.TTL(5*time.Minute))
 		require.NoError(t, err)
 	}
