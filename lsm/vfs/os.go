@@ -86,8 +86,8 @@ func (osFS) Lock(name string) (io.Closer, error) {
 	if err != nil {
 		return nil, osError(err)
 	}
-	l := &osLock{file: f}
-	if err := l.acquire(); err != nil {
+	l := &osLock{file: f, unlock: unlockFile}
+	if err := l.acquire(lockFile); err != nil {
 		f.Close()
 		return nil, fmt.Errorf("vfs: locking %s: %w", name, err)
 	}
@@ -103,9 +103,10 @@ var processLocks struct {
 
 // An osLock is held until Close, or until the process ends.
 type osLock struct {
-	file *os.File
-	info os.FileInfo
-	dir  *osLock // set by LockDir
+	file   *os.File
+	info   os.FileInfo
+	unlock func(*os.File) error
+	dir    *osLock // set by LockDir
 }
 
 // LockDir also locks the directory of the lock file, until Close. It fails only with ErrLocked. Other errors are
@@ -115,8 +116,8 @@ func (l *osLock) LockDir() error {
 	if err != nil {
 		return nil
 	}
-	dir := &osLock{file: f}
-	err = dir.acquire()
+	dir := &osLock{file: f, unlock: unlockDir}
+	err = dir.acquire(lockDir)
 	if err == nil {
 		l.dir = dir
 		return nil
@@ -128,7 +129,7 @@ func (l *osLock) LockDir() error {
 	return nil
 }
 
-func (l *osLock) acquire() error {
+func (l *osLock) acquire(lock func(*os.File) error) error {
 	info, err := l.file.Stat()
 	if err != nil {
 		return err
@@ -136,7 +137,7 @@ func (l *osLock) acquire() error {
 	if !l.tryAddToProcessLocks(info) {
 		return ErrLocked
 	}
-	if err := lockFile(l.file); err != nil {
+	if err := lock(l.file); err != nil {
 		l.removeFromProcessLocks()
 		return err
 	}
@@ -171,7 +172,7 @@ func (l *osLock) Close() error {
 		_ = l.dir.Close() // A second Close is reported below.
 	}
 	// If unlocking fails, the lock is released when the last copy of the descriptor is closed.
-	_ = unlockFile(l.file)
+	_ = l.unlock(l.file)
 	err := l.file.Close()
 	if err == nil {
 		l.removeFromProcessLocks()
