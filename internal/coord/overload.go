@@ -195,6 +195,7 @@ func recordOwnerAnswer(owner *cluster.Node, writes int, cost int64, sent, took t
 	switch {
 	case wasStored(err):
 		m.RecordStored(sent+took, cost, took)
+		m.LiftLimitIfCaughtUp(sent+took, took)
 	case errors.Is(err, errs.Overloaded):
 		m.RecordOverflow(sent + took)
 	}

@@ -63,6 +63,20 @@ func (m *Meter) RecordStored(now time.Duration, bytes int64, took time.Duration)
 	m.fastest.Record(now, fastestPeriod, took)
 }
 
+// LiftLimitIfCaughtUp forgets the owner's overflows and timeouts if an answer after the given latency shows that they are over.
+func (m *Meter) LiftLimitIfCaughtUp(now, took time.Duration) {
+	overflowedAt := m.overflowedAt.Load()
+	lateAt := m.lateAt.Load()
+	if overflowedAt == 0 && lateAt == 0 {
+		return
+	}
+	sinceTrouble := age(now, max(overflowedAt, lateAt, m.fullAt.Load()))
+	if hasCaughtUp(sinceTrouble, took-m.fastest.Lowest()) {
+		m.overflowedAt.CompareAndSwap(overflowedAt, 0)
+		m.lateAt.CompareAndSwap(lateAt, 0)
+	}
+}
+
 // RecordOverflow records that the owner has refused a write because a queue was full.
 func (m *Meter) RecordOverflow(now time.Duration) { m.overflowedAt.Store(int64(now)) }
 

@@ -25,6 +25,8 @@ const (
 	maxCostRatio = 4
 	// forgetAfter is the time after which a failure sets no limit at all.
 	forgetAfter = 30 * time.Second
+	// minCalmTime is how long an owner must stay below its limit to show that it keeps up with all writes.
+	minCalmTime = 500 * time.Millisecond
 	// maxStreakGap is the pause after which an owner's queue is assumed to have drained.
 	maxStreakGap = 100 * time.Millisecond
 	// maxBurstTime is how long writes must keep finding an owner at its limit before they are refused.
@@ -131,6 +133,13 @@ func (r Reading) blamesOverload(waited time.Duration) bool {
 
 // IsNearTimeout reports whether an owner's delay is long enough to explain a timeout after the time waited.
 func IsNearTimeout(delay, waited time.Duration) bool { return delay >= max(waited/2, minQueueDelay) }
+
+// hasCaughtUp reports whether an owner's failures were due to a stall or a peak that has passed. Their limit must then end, or
+// the next short stall would refuse writes that can succeed. sinceTrouble is the time since a write failed or found the owner
+// at its limit, and queued is how long the latest write has waited.
+func hasCaughtUp(sinceTrouble, queued time.Duration) bool {
+	return sinceTrouble >= minCalmTime && queued < minQueueDelay/2
+}
 
 // A streak is a span of time in which writes kept finding an owner at its limit.
 type streak struct{ since, last time.Duration }

@@ -87,6 +87,20 @@ func TestBlamesOverload(t *testing.T) {
 	}
 }
 
+func TestHasCaughtUp(t *testing.T) {
+	for _, test := range []struct {
+		name                 string
+		sinceTrouble, queued time.Duration
+		want                 bool
+	}{
+		{"a stall that has passed", 500 * ms, ms, true},
+		{"a gap between refusals", 499 * ms, ms, false},
+		{"a queue just below the limit", time.Second, 50 * ms, false},
+	} {
+		require.Equal(t, test.want, hasCaughtUp(test.sinceTrouble, test.queued), test.name)
+	}
+}
+
 func TestOnlyAStandingQueueIsNoBurst(t *testing.T) {
 	for _, test := range []struct {
 		name    string

@@ -67,3 +67,36 @@ func TestLoadIsNotRefusedLongAfterASpike(t *testing.T) {
 		require.Equal(c.T, refusedAtFirst, refusedWrites(c))
 	})
 }
+
+// Every write during a short stall succeeds if it is allowed to wait. The long stall overflows only the small WAL buffers.
+func TestShortStallsRefuseNothingAfterALongOne(t *testing.T) {
+	for name, memory := range map[string]int64{"overflow": 20 << 20, "timeout": 256 << 20} {
+		t.Run(name, func(t *testing.T) {
+			setup{speed: equalVolumes(1e9), memory: memory}.run(t, 1, func(c *kvtest.Cluster) {
+				s := newService(c, plainPut, false)
+				s.tries = 1
+				var refusedAtFirst int
+				calls := beside(5*time.Millisecond, func(int) error { return s.call() }, func() {
+					time.Sleep(time.Second)
+					stallAllDisks(c, 2*time.Second)
+					time.Sleep(time.Second)
+					refusedAtFirst = refusedWrites(c)
+					for range 5 {
+						stallAllDisks(c, 600*time.Millisecond)
+						time.Sleep(time.Second)
+					}
+				})
+				require.NotEmpty(c.T, calls.failures)
+				require.Equal(c.T, refusedAtFirst, refusedWrites(c))
+			})
+		})
+	}
+}
+
+// stallAllDisks delays the next sync of each disk by d, and returns when the stall ends.
+func stallAllDisks(c *kvtest.Cluster, d time.Duration) {
+	slowAllDisks(c, d)
+	time.Sleep(d / 2)
+	slowAllDisks(c, 0)
+	time.Sleep(d / 2)
+}
