@@ -155,6 +155,9 @@ func (db *DB) configurationProblems() (all []condition.Condition) {
 	}
 	all = slices.Concat(all, db.cluster.SetupProblems(), db.move.SetupProblems(), db.limits.SetupProblems())
 	for _, warning := range slices.Concat(db.opts.ignoredEnvVarWarnings(), db.opts.loaderWarnings.All()) {
+		if slices.Contains(db.opts.secretEncodingWarnings, warning) {
+			continue // Such a secret works if all use the same file, so it is only logged.
+		}
 		all = append(all, condition.NewUnlogged("options", "a setting of this node needs attention", errors.New(warning)))
 	}
 	return all

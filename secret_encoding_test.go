@@ -2,6 +2,7 @@ package kvstore
 
 import (
 	"context"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -60,4 +61,24 @@ func TestErrorsNameTheEncodingOfASecret(t *testing.T) {
 	err = db.Ready(ctx)
 	require.ErrorIs(t, err, ErrNotReady)
 	require.ErrorContains(t, err, "UTF-16")
+}
+
+func TestSecretInUTF16IsOnlyLogged(t *testing.T) {
+	file, _ := writeUTF16Secret(t)
+	t.Setenv("KVSTORE_CLUSTER_KEY_FILE", file)
+	var log strings.Builder
+	o := Options{Listen: "127.0.0.1:0", Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	_, err := o.FromEnv()
+	require.NoError(t, err)
+	db, err := Open("", &o)
+	require.NoError(t, err)
+	defer db.Close()
+	require.NoError(t, db.Ready(t.Context()))
+	s, err := db.Status(t.Context())
+	require.NoError(t, err)
+	for _, p := range s.Problems {
+		require.NotContains(t, p.Advice, "UTF-16")
+	}
+	require.NoError(t, db.Close())
+	require.Regexp(t, "WARN.*UTF-16", log.String())
 }

@@ -30,7 +30,7 @@ func main() {
 	secrets := secretChecker{warn: func(warning string) { out.notef("warning: %s", warning) }}
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Name() != "serve" {
-			// A node reports its warnings in its log and its status instead.
+			// A node reports its warnings in its log instead.
 			secrets.watch(cmd)
 		}
 		err := cmd.ValidateFlagGroups()

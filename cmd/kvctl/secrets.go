@@ -13,7 +13,7 @@ import (
 
 // A secretChecker warns about the secrets of a command that are text in UTF-16 or UTF-32.
 type secretChecker struct {
-	warn     func(warning string)
+	warn     func(warning string) // may be nil
 	warnings []string
 }
 
@@ -36,8 +36,12 @@ func (c *secretChecker) watch(cmd *cobra.Command) {
 }
 
 func (c *secretChecker) check(flag, secret string) {
-	if warning := settings.SecretEncodingWarning(flag, secret); warning != "" {
-		c.warnings = append(c.warnings, warning)
+	warning := settings.SecretEncodingWarning(flag, secret)
+	if warning == "" {
+		return
+	}
+	c.warnings = append(c.warnings, warning)
+	if c.warn != nil {
 		c.warn(warning)
 	}
 }

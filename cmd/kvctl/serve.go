@@ -53,7 +53,7 @@ the --config file. Flags override variables, and variables override the file.`,
   kvctl serve --config node.yaml`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			out.makeNonBlocking()
-			secrets := secretChecker{warn: func(warning string) { c.warnf("%s", warning) }}
+			var secrets secretChecker
 			secrets.watch(cmd)
 			err := c.load(flags)
 			var log *outlet.CallbackQueue
@@ -64,6 +64,10 @@ the --config file. Flags override variables, and variables override the file.`,
 			}
 			// Log the warnings even if loading failed, because they may explain the error.
 			c.flushWarnings()
+			for _, warning := range secrets.warnings {
+				// Such a secret works if all use the same file, so it stays out of the status.
+				c.node.Logger.Warn(warning)
+			}
 			if err == nil {
 				c.capConnections(vfs.MaxFiles())
 				err = serve(cmd.Context(), &c, out)
