@@ -45,6 +45,8 @@ type Archiver struct {
 	idCounter   atomic.Uint64
 	opened      time.Time
 	noRetries   atomic.Bool // makes Close give up when an upload fails
+	// retentionInBucket is the longest retention period of the uploads at the last audit, or nil before the first.
+	retentionInBucket atomic.Pointer[time.Duration]
 	// moveDelayBegan is when rebalancing last started to wait for owners to fill gaps in their archived logs.
 	// ShouldDelayPartitionMove resets it to zero when no owner is filling a gap.
 	moveDelayBegan time.Time

@@ -75,6 +75,9 @@ func (a *Archiver) lastAuditResult() auditResult {
 // after Keep was lowered. isKnown is false until this or an earlier run has read the bucket, unless the bucket has
 // refused all of the node's uploads, and so holds none of its data.
 func (a *Archiver) LongestRetention() (keep time.Duration, isKnown bool) {
+	if inBucket := a.retentionInBucket.Load(); inBucket != nil {
+		return *inBucket, true
+	}
 	saved := a.LocalState.get()
 	neverWorked := !saved.Stored && a.lastErrorOfStage(stageSend) != nil
 	return max(a.Keep, saved.Retention), saved.Retention != 0 || neverWorked
@@ -111,7 +114,8 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 	}
 	m.catalog = catalog
 	retention := max(m.archiver.Keep, catalog.LongestRetention())
-	m.archiver.LocalState.update(func(r *savedState) { r.Retention = retention })
+	m.archiver.retentionInBucket.Store(&retention)
+	m.archiver.LocalState.update(func(r *savedState) { r.Retention = max(r.Retention, retention) })
 	s := &bucketAuditState{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
 	if s.history == nil || !s.isLogArchivedThrough(last.Stream, last.Through) {
 		// The segment just uploaded is missing or unusable, so the bucket may have been emptied. Make the uploader

@@ -56,7 +56,8 @@ type savedState struct {
 	// PutBack is when the node detected that its data directory had been replaced with an older copy, in Unix
 	// milliseconds, or 0. It is reset once new base backups have brought the archive in line with the node's data.
 	PutBack int64
-	// Retention is the longest retention period in the archive at the last audit, or 0 before the first.
+	// Retention is the longest retention period that any audit has found, or 0 before the first. It never falls,
+	// because the node may return to an earlier bucket.
 	Retention time.Duration `json:",omitempty"`
 }
 

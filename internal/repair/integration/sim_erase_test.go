@@ -441,3 +441,33 @@ func TestSimCompactAfterARestartWithoutTheBucket(t *testing.T) {
 		require.Equal(c.T, week, result.ArchiveKeep)
 	})
 }
+
+func TestSimCompactAfterReturningToAnUnreachableBucket(t *testing.T) {
+	const week = 7 * 24 * time.Hour
+	first := &kvtest.Bucket{}
+	current := kvstore.Archive{Bucket: first, Unencrypted: true, Keep: week}
+	o := &kvtest.Options{Nodes: 1, Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.Archive = new(current) }}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		restartWith := func(bucket *kvtest.Bucket) {
+			c.Stop(0)
+			current = kvstore.Archive{Bucket: bucket, Unencrypted: true, Keep: time.Hour}
+			c.Restart(0)
+			c.Ready()
+		}
+		requireRetention := func(want time.Duration) {
+			result, err := c.Node(0).DB().Compact(ctx, nil)
+			require.NoError(c.T, err)
+			require.Equal(c.T, want, result.ArchiveKeep)
+		}
+		c.Settle()
+		time.Sleep(time.Minute)
+		restartWith(&kvtest.Bucket{})
+		time.Sleep(time.Minute)
+		requireRetention(time.Hour)
+
+		first.SetFaults(kvtest.BucketFaults{Away: true})
+		time.AfterFunc(20*time.Second, func() { first.SetFaults(kvtest.BucketFaults{}) })
+		restartWith(first)
+		requireRetention(week)
+	})
+}
