@@ -8,11 +8,11 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// isNoSpace reports whether err means a full volume or an exceeded quota. Windows never returns ENOSPC, but Mem and
-// injected faults do.
+// isNoSpace reports whether err means a full volume or an exceeded quota. Windows never returns ENOSPC or EDQUOT,
+// but Mem and injected faults do.
 func isNoSpace(err error) bool {
 	return errors.Is(err, windows.ERROR_DISK_FULL) || errors.Is(err, windows.ERROR_HANDLE_DISK_FULL) ||
-		errors.Is(err, windows.ERROR_DISK_QUOTA_EXCEEDED) || errors.Is(err, syscall.ENOSPC)
+		errors.Is(err, windows.ERROR_DISK_QUOTA_EXCEEDED) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
 // syncDir only checks that dir exists. Windows cannot sync a directory, but NTFS journals its changes in order and
