@@ -52,7 +52,7 @@ func TestSimAllWithoutDescriptorsFailAtOnce(t *testing.T) {
 		began := c.Now()
 		_, err := c.Node(0).DB().Put(t.Context(), "k", value)
 		require.ErrorIs(t, err, kvstore.ErrOverloaded)
-		require.ErrorContains(t, err, "file descriptors")
+		require.ErrorContains(t, err, "file descriptor")
 		require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		require.Less(t, c.Now()-began, 100*time.Millisecond)
 	})
