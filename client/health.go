@@ -83,7 +83,7 @@ func (h *nodeHealth) updateCircuitBreaker(hasFailed bool) {
 	if hasFailed {
 		h.failures.Store(min(h.failures.Load()+1, maxFailures))
 		if h.isBreakerOpen() {
-			h.isolation.isSuspected.Store(true)
+			h.isolation.suspect()
 		}
 	} else if h.failures.Load() != 0 {
 		h.failures.Store(0)

@@ -3,6 +3,7 @@ package client
 import (
 	"errors"
 	"sync/atomic"
+	"time"
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
@@ -13,6 +14,10 @@ import (
 
 // defaultProbeKey is read if no call has been overdue at the node. The key need not exist.
 const defaultProbeKey = "kvstore-client-probe"
+
+// pauseAfterFalseAlarm is how long a node is not suspected again after its first probe has found no isolation. Calls may
+// keep failing for other reasons, such as the level All while an owner is down, and probes then only add load.
+const pauseAfterFalseAlarm = 10 * time.Second
 
 // The tag of a probe tells which key it reads.
 const (
@@ -30,6 +35,8 @@ type isolationCheck struct {
 	// isIsolated is set if the latest probe found no quorum.
 	isIsolated atomic.Bool
 	isProbing  atomic.Bool
+	// falseAlarmAt is when a first probe last found no isolation, or nil.
+	falseAlarmAt atomic.Pointer[time.Time]
 	// key is the key of the latest overdue call, or nil. A client with limited grants may not read defaultProbeKey.
 	key atomic.Pointer[string]
 	// wasDenied is indexed by tag. A denied probe is not repeated, because each one puts a warning in the audit log.
@@ -37,6 +44,13 @@ type isolationCheck struct {
 }
 
 func (c *isolationCheck) setProbeKey(key string) { c.key.Store(&key) }
+
+// suspect starts the probes, unless the node has recently been suspected wrongly.
+func (c *isolationCheck) suspect() {
+	if at := c.falseAlarmAt.Load(); at == nil || run.Since(*at) >= pauseAfterFalseAlarm {
+		c.isSuspected.Store(true)
+	}
+}
 
 // probeIfSuspected sends a probe unless one is in flight. It does not wait for the answer.
 func (c *isolationCheck) probeIfSuspected(peer *transport.Peer) {
@@ -63,11 +77,14 @@ func (c *isolationCheck) probeIfSuspected(peer *transport.Peer) {
 // Complete receives a probe's reply from the transport.
 func (c *isolationCheck) Complete(tag uint64, reply []byte, err error) {
 	answer := decodeReplyOrError(reply, err)
-	if errors.Is(answer.Err, ErrDenied) {
-		c.wasDenied[tag].Store(true)
-	}
 	isIsolated := showsIsolation(answer)
-	c.isIsolated.Store(isIsolated)
+	wasIsolated := c.isIsolated.Swap(isIsolated)
+	switch {
+	case errors.Is(answer.Err, ErrDenied):
+		c.wasDenied[tag].Store(true)
+	case !isIsolated && !wasIsolated:
+		c.falseAlarmAt.Store(new(run.Now()))
+	}
 	c.isSuspected.Store(isIsolated)
 	c.isProbing.Store(false)
 }

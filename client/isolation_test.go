@@ -92,3 +92,21 @@ func TestDeniedProbeIsNotRepeated(t *testing.T) {
 		require.LessOrEqual(t, denials.Load(), int64(len(c.Running())))
 	})
 }
+
+// Puts at All fail at every node while an owner is down. The only reads are the probes.
+func TestNodesThatReachAQuorumAreSeldomProbed(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		cl := c.Client(nil)
+		c.Stop(2)
+		time.Sleep(10 * time.Second)
+		countReads := func() uint64 { return c.Node(0).DB().Metrics().Gets + c.Node(1).DB().Metrics().Gets }
+		before := countReads()
+		for i := range 150 {
+			_, err := cl.Put(ctx, key(i), nil, kvstore.All)
+			require.ErrorIs(t, err, kvstore.ErrUnavailable)
+			time.Sleep(100 * time.Millisecond)
+		}
+		require.EqualValues(t, 4, countReads()-before, "each of two nodes gets a probe at the start, and one after 10 s")
+	})
+}
