@@ -77,6 +77,8 @@ var permits = map[string]permit{
 	"lsm/system.go":                {[]string{"time", "crypto/rand"}, "the default clock and random source of a tree that is used alone"},
 	"lsm/vfs/abs.go":               {[]string{"os", "path/filepath"}, "the real file system: the working directory"},
 	"lsm/vfs/direct_linux.go":      {[]string{"os", xsys}, "the real file system: writes past the page cache"},
+	"lsm/vfs/lockdir_linux.go":     {[]string{"os", xsys}, "the real file system: record locks"},
+	"lsm/vfs/lockdir_other.go":     {[]string{"os"}, "the real file system: the lock on a directory"},
 	"lsm/vfs/memory_linux.go":      {[]string{"os", xsys}, "how much memory there is"},
 	"lsm/vfs/memory_darwin.go":     {[]string{xsys}, "how much memory there is"},
 	"lsm/vfs/memory_windows.go":    {[]string{xsys}, "how much memory there is"},
