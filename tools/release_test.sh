@@ -17,7 +17,7 @@ refuses() {
 
 old=$(awk '$1 == "module" {print $2; exit}' go.mod)
 module=release.invalid/team/store.git # The .git suffix stops Go from asking the host for the repository type.
-version=v0.9.0
+version=v0.99.0 # The test needs a version that differs from the current one.
 go mod download -C cmd/kvctl
 go mod download -C contrib/resp
 go mod download -C contrib/s3
@@ -49,7 +49,7 @@ sed -i.old "s/Version = .*/Version = \"$version\"/" internal/base/release/releas
 rm internal/base/release/release.go.old
 refuses "commit them" "$version"
 git commit -qam rename
-refuses "give a version" 0.9.0
+refuses "give a version" 0.99.0
 refuses "give a version" v2.0.0
 push=$(tools/release.sh "$version" | tail -n 1)
 refuses exists "$version"
