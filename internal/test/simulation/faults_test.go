@@ -146,7 +146,11 @@ func (s *sim) mend(by time.Duration) {
 	}
 }
 
-func (s *sim) mendAll() { s.mend(never) }
+// mendAll ends all faults. It waits for checkpoints last, because one on a hung disk returns only when the disk works.
+func (s *sim) mendAll() {
+	s.mend(never)
+	s.checkpoints.Wait()
+}
 
 func (s *sim) happened(hits part) bool {
 	return slices.ContainsFunc(s.harms, func(h *harm) bool { return h.hits == hits })

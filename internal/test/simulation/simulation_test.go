@@ -88,6 +88,8 @@ type sim struct {
 	lostUnsynced, lostWrites bool
 	// stuck says that the cluster has not healed.
 	stuck bool
+	// checkpoints are the goroutines of the fault "backups".
+	checkpoints sync.WaitGroup
 
 	mu    sync.Mutex // guards what follows, and the keys' histories
 	keys  []*key

@@ -106,19 +106,15 @@ func wrongClockAtBoot(s *sim, h *harm) func() {
 func backups(s *sim, h *harm) func() {
 	h.nodes = nil
 	ctx, cancel := context.WithCancel(context.Background())
-	var copying sync.WaitGroup
 	for _, n := range s.Running() {
 		d, db := s.dice.fork(), n.DB()
-		copying.Go(func() {
+		s.checkpoints.Go(func() {
 			for made := 0; made < 4 && d.pause(ctx, 200*time.Millisecond); made++ {
 				_ = db.Checkpoint(ctx, fmt.Sprint("/copy-", int64(s.Now()))) // The node may have stopped.
 			}
 		})
 	}
-	return func() {
-		cancel()
-		copying.Wait()
-	}
+	return cancel
 }
 
 // pause sleeps for a random time up to the given maximum. It returns false if ctx ends first.
