@@ -278,10 +278,7 @@ func (g *Gossip) SetMeta(meta []byte) error {
 // Greet returns the messages that introduce this node to the node at addrToPing, as if that node were a seed.
 func (g *Gossip) Greet(now time.Time, addrToPing string) []Message {
 	g.advanceClock(now)
-	// The greeting carries this node's address and metadata. The receiver may be unable to ask for them, because it
-	// is still waiting to redial a node that was down.
-	b := appendEntry(g.newMessage(kindPing, 0, ""), g.self, true)
-	g.send(addrToPing, g.appendDigest(b, maxDigestBytes, nil))
+	g.send(addrToPing, g.appendDigest(g.newMessage(kindPing, 0, ""), maxDigestBytes, nil))
 	return g.takeOutgoing()
 }
 
