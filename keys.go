@@ -317,6 +317,7 @@ var _ Toucher = (*DB)(nil)
 // Touch makes the key's value expire ttl from now, without changing the value or its version. It runs at
 // consistency level [Strong]. It returns ErrNotFound if the key is deleted or has expired, and ErrConflict if the
 // key has siblings. Siblings that are counters, sets or maps are merged instead, and the result has a new version.
+// The version also changes if the value has survived a Delete with [Replaces] that named an older version.
 //
 // Touch can undo an acknowledged put or delete that used [Sloppy] or a low level such as [One], even on a healthy
 // cluster. See [Consistency].
