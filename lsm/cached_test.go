@@ -1,11 +1,13 @@
 package lsm
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"math"
 	"math/rand/v2"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -72,7 +74,7 @@ func (w *twins) interrupt(op vfs.Op) error {
 	if op.Kind != vfs.OpRead || !strings.HasSuffix(op.Name, ".table") {
 		return nil
 	}
-	if f := w.during.Load(); f != nil {
+	if f := w.during.Load(); f != nil && calledByRead() {
 		if w.skip--; w.skip < 0 {
 			w.during.Store(nil)
 			w.overlap++
@@ -80,6 +82,12 @@ func (w *twins) interrupt(op vfs.Op) error {
 		}
 	}
 	return nil
+}
+
+// calledByRead reports whether the current goroutine is in Tree.Read. A background flush reads its new table too, and
+// must not run the test's next action while the test continues.
+func calledByRead() bool {
+	return bytes.Contains(debug.Stack(), []byte("lsm.(*Tree).Read("))
 }
 
 // both does the same to both trees.
@@ -212,6 +220,7 @@ func TestCachedTwin(t *testing.T) {
 	require.Positive(t, total.CacheHits)
 	require.Positive(t, total.CacheDropped)
 	require.Positive(t, total.Purged)
+	require.Positive(t, overlap)
 	require.Zero(t, offheap.AllocatedBytes())
 }
 
