@@ -62,7 +62,7 @@ func (t *Tree) applyBatchToMemtable(m *memTable, batch []Record) {
 		r := &batch[i]
 		inActive := m.Apply(r)
 		t.notifyCacheAndObserver(r)
-		r.Newer = v.findNewerDot(t, r, inActive)
+		r.Newer, r.Estimated = v.findNewerDot(t, r, inActive)
 	}
 	t.releaseVersion(v, slot)
 }

@@ -358,7 +358,7 @@ func (t *Tree) applyEntriesToMemtable(g wal.CommitGroup, chosen func(*wal.Entry)
 				r.Exact = e.Batch[j].Exact
 				inActive := m.Apply(&r)
 				t.notifyCacheAndObserver(&r)
-				e.Batch[j].Newer = v.findNewerDot(t, &r, inActive)
+				e.Batch[j].Newer, e.Batch[j].Estimated = v.findNewerDot(t, &r, inActive)
 			}
 		}
 	}

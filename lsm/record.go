@@ -24,6 +24,8 @@ import (
 //	Value    []byte     // at most MaxValueBytes; empty for a tombstone
 //	Newer    vclock.Dot // a result of Apply and Submit: nonzero if the tree may already
 //	                    // hold a write to this key that is newer than Max; not stored
+//	Estimated bool      // a result of Apply and Submit: Newer is only an upper bound despite
+//	                    // Exact, because a table is lost or unreadable; not stored
 type Record = base.Record
 
 // Kind is the type of a record: Value, Tombstone or Causal.

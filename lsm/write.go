@@ -243,6 +243,7 @@ func (t *Tree) validateBatch(batch []Record) (size int, err error) {
 // validateRecord validates one record and normalizes it in place.
 func (t *Tree) validateRecord(r *Record) error {
 	r.Newer = vclock.Dot{}
+	r.Estimated = false
 	switch {
 	case len(r.Key) == 0:
 		return fmt.Errorf("%w: empty key", ErrInvalid)
@@ -269,19 +270,24 @@ func (t *Tree) validateRecord(r *Record) error {
 //
 // Memtables are searched for the key. Tables are read only if r.Exact is set. Otherwise a table's highest dot is
 // used, which may belong to another key. Lost or unreadable tables are assumed to contain the key.
-func (v *version) findNewerDot(t *Tree, r *Record, activeMemtableDot vclock.Dot) vclock.Dot {
+// If r.Exact is set, estimated reports whether the result rests on that assumption.
+func (v *version) findNewerDot(t *Tree, r *Record, activeMemtableDot vclock.Dot) (newer vclock.Dot, estimated bool) {
 	inMemory := higherDot(activeMemtableDot, v.newerDotInImmutableMemtables(r))
 	bound := v.estimateNewerDotInTables(t, r)
 	rough := higherDot(inMemory, bound)
+	lost := v.maxNewerDotInDamagedRanges(r)
 	switch {
-	case !r.Exact || rough.IsZero():
-		return higherDot(rough, v.maxNewerDotInDamagedRanges(r))
+	case !r.Exact:
+		return higherDot(rough, lost), false
+	case rough.IsZero():
+		return lost, !lost.IsZero()
 	case r.Kind == Causal:
-		return v.supersedingDot(t, r, higherDot(rough, v.maxNewerDotInDamagedRanges(r)))
+		return v.supersedingDot(t, r, higherDot(rough, lost))
 	case bound.IsZero():
-		return higherDot(inMemory, v.maxNewerDotInDamagedRanges(r))
+		return higherDot(inMemory, lost), inMemory.Less(lost)
 	}
-	return higherDot(inMemory, v.newerDotInTables(t, r, higherDot(bound, v.maxNewerDotInDamagedRanges(r))))
+	inTables, estimated := v.newerDotInTables(t, r, higherDot(bound, lost))
+	return higherDot(inMemory, inTables), estimated && inMemory.Less(inTables)
 }
 
 func higherDot(a, b vclock.Dot) vclock.Dot {
@@ -352,7 +358,7 @@ func (v *version) estimateNewerDotInTables(t *Tree, r *Record) vclock.Dot {
 
 // newerDotInTables searches the tables for a newer version of the last-writer-wins record r and returns its dot
 // (write ID), or zero. If a table cannot be read, it falls back to bound, the caller's conservative estimate.
-func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
+func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) (newer vclock.Dot, estimated bool) {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
@@ -362,15 +368,15 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 	l.r = *r
 	l.found = true
 	if l.searchCache(t, v, r.Token, r.Key) && dotIfNewer(l.r.Max, r).IsZero() {
-		return vclock.Dot{}
+		return vclock.Dot{}, false
 	}
 	// Seed the result with r, so that the search stops at the first older table.
 	l.r = *r
 	l.found = true
 	if l.searchTables(t, v, r.Token, r.Key) != nil {
-		return bound
+		return bound, true
 	}
-	return dotIfNewer(l.r.Max, r)
+	return dotIfNewer(l.r.Max, r), false
 }
 
 // supersedingDot returns the dot (write ID) of a stored write that overrides the causal record r, or zero. If the
@@ -378,21 +384,21 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 //
 // r is overridden by a later write of the same actor, or by a later write that replaces everything before it, as a
 // last-writer-wins write does. Concurrent causal writes of other actors just become siblings.
-func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
+func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) (newer vclock.Dot, estimated bool) {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
 	l.searchMemtables(t, v, r.Token, r.Key)
 	inCache := l.searchCache(t, v, r.Token, r.Key)
 	if !inCache && l.searchTables(t, v, r.Token, r.Key) != nil {
-		return bound
+		return bound, true
 	}
 	if l.r.Kind != Causal {
-		return dotIfNewer(l.r.Max, r)
+		return dotIfNewer(l.r.Max, r), false
 	}
 	held, err := vclock.DecodeSet(l.r.Value)
 	if err != nil {
-		return bound
+		return bound, true
 	}
 	covering := held.Floor
 	for _, d := range held.V {
@@ -400,7 +406,7 @@ func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Do
 			covering = higherDot(covering, d)
 		}
 	}
-	return dotIfNewer(covering, r)
+	return dotIfNewer(covering, r), false
 }
 
 // mayReadTables reports whether applying the batch may require a table read, to check whether a key already has a

@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -73,4 +74,42 @@ func TestExactNewerFromTheCache(t *testing.T) {
 	require.NoError(t, tree.Apply(batch))
 	require.Zero(t, batch[0].Newer)
 	require.Zero(t, reads.Load())
+}
+
+// TestEstimatedNewer checks that Apply says so if an unreadable table keeps it from finding the exact newer write.
+func TestEstimatedNewer(t *testing.T) {
+	plain := func(key string, stamp uint64) Record {
+		dot := vclock.Dot{Stamp: stamp, Actor: 1}
+		return Record{Token: 1, Key: []byte(key), Min: dot, Max: dot, Kind: Value, Exact: true}
+	}
+	set, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 20, Actor: 2}})
+	causal := Record{Token: 1, Key: []byte("key"), Kind: Causal, Value: vclock.AppendSet(nil, set), Exact: true}
+	for name, write := range map[string]Record{"plain": plain("key", 20), "causal": causal} {
+		for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
+			var unreadable atomic.Bool
+			o := small(vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
+				if op.Kind == vfs.OpRead && unreadable.Load() {
+					return syscall.EIO
+				}
+				return nil
+			}))
+			o.Sync = policy
+			o.CacheBytes = -1
+			tree := open(t, o)
+			require.NoError(t, tree.Apply([]Record{plain("key", 10), plain("other", 40)}))
+			require.NoError(t, tree.Flush())
+
+			batch := []Record{write}
+			unreadable.Store(true)
+			require.NoError(t, tree.Apply(batch))
+			require.EqualValues(t, 40, batch[0].Newer.Stamp, "%s, %v", name, policy)
+			require.True(t, batch[0].Estimated, "%s, %v", name, policy)
+
+			unreadable.Store(false)
+			require.NoError(t, tree.Apply(batch))
+			require.Zero(t, batch[0].Newer, "%s, %v", name, policy)
+			require.False(t, batch[0].Estimated, "%s, %v", name, policy)
+			require.NoError(t, tree.Close())
+		}
+	}
 }

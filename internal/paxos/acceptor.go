@@ -64,6 +64,7 @@ type Acceptor struct {
 	maxRangePromise atomic.Uint64
 	maxLostPromise  atomic.Uint64 // upper bound on the ballots that this owner promised and no longer remembers
 	restartStamp    atomic.Uint64 // writes up to this timestamp may have arrived before the last restart
+	maxUnknownWrite atomic.Uint64 // highest timestamp passed to MarkVisibilityUnknown
 	maxOldProposal  atomic.Uint64 // proposals up to this ballot may have arrived without an entry in repairedWrites
 }
 

@@ -205,12 +205,17 @@ func (a *Acceptor) MarkWriteReceivedIndirectly(token uint64, writeID vclock.Dot)
 // proposer may nevertheless still be waiting, if the clocks have jumped ahead.
 func (a *Acceptor) MarkOldProposalReceived(ballot uint64) { storeMax(&a.maxOldProposal, ballot) }
 
+// MarkVisibilityUnknown records that the owner has stored the write with the given timestamp, but cannot tell whether
+// it is the key's newest. Reads may return the write later, so the owner must not deny that it was visible. The same
+// holds for its parent write, whose timestamp is lower.
+func (a *Acceptor) MarkVisibilityUnknown(stamp uint64) { storeMax(&a.maxUnknownWrite, stamp) }
+
 // mayHaveForgotten reports whether the write may have been visible at this owner without an entry in its tables.
 func (a *Acceptor) mayHaveForgotten(token uint64, writeID vclock.Dot) bool {
 	if writeID.Strong() && writeID.Stamp <= a.maxOldProposal.Load() {
 		return true
 	}
-	return writeID.Stamp <= max(a.PromisedBallotForRange(token), a.restartStamp.Load())
+	return writeID.Stamp <= max(a.PromisedBallotForRange(token), a.restartStamp.Load(), a.maxUnknownWrite.Load())
 }
 
 // AckOrRejectWrite decides whether the owner acknowledges the given client write. Owners store a write before they vote

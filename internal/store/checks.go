@@ -97,6 +97,11 @@ func (s *Store) assertWriteReplyIsTruthful(w *WriteBatch, rec *lsm.Record, accep
 		deniesRecord := use == paxos.SupersededUnseen && ghost.HasFact(here)
 		invariants.Check(!deniesRecord, "receipts", "says that %v was overtaken, but has had it as its newest", rec.Max)
 	}
+	if w.Source == replica.Fresh && rec.Estimated && !answer.IsZero() {
+		use := paxos.DecodeWriteVisibility(answer)
+		deniesRecord := use == paxos.SupersededUnseen || (use == paxos.NeverVisible && !rec.Max.Strong())
+		invariants.Check(!deniesRecord, "plain-once", "says that %v was never visible, but cannot read its key", rec.Max)
+	}
 	if rec.Newer.IsZero() {
 		ghost.RecordFact(here)
 		ghost.RecordFact(paxosBuiltOnWriteEvent{s, writeID{rec.Token, accepted.parent}})
@@ -109,7 +114,7 @@ func (s *Store) assertWriteReplyIsTruthful(w *WriteBatch, rec *lsm.Record, accep
 
 // assertSupersedingVersionIsCorrect verifies rec.Newer, the field in which the engine reports a stored version that supersedes
 // rec. If the engine missed such a version, the replica would acknowledge a write that no read can see. If it
-// reported a version that does not exist, the coordinator would repeat a write that has already taken effect.
+// reported a version that does not exist as certain, the coordinator would repeat a write that has already taken effect.
 func (s *Store) assertSupersedingVersionIsCorrect(ghost *invariants.SimulationFacts, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
 		late := ghost.HasFact(supersededOnArrivalEvent{s, writeID{rec.Token, rec.Max}})
@@ -117,7 +122,7 @@ func (s *Store) assertSupersedingVersionIsCorrect(ghost *invariants.SimulationFa
 		return
 	}
 	exists := ghost.HasFact(writeSubmittedEvent{rec.Token, rec.Newer})
-	invariants.Check(exists, "plain-once", "objects to %v with %v, which is no write of that key", rec.Max, rec.Newer)
+	invariants.Check(exists || rec.Estimated, "plain-once", "objects to %v with %v, which is no write of that key", rec.Max, rec.Newer)
 }
 
 // A staleReadCheck asserts in simulation tests that a read sees the newest write stored before it began. It catches

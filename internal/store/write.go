@@ -482,6 +482,10 @@ func (w *WriteBatch) finish(err error) {
 			w.store.Ballots.MarkParentWrite(rec.Token, n.parent)
 			n.promise.MarkProposalStored(rec.Max.Stamp)
 		}
+		if rec.Estimated {
+			// The newer write may belong to another key (rules: plain-once, receipts).
+			w.store.Ballots.MarkVisibilityUnknown(rec.Max.Stamp)
+		}
 		// A hint is Fresh too, but it is only a copy, on which the owner does not vote.
 		fromCoordinator := client && w.Source == replica.Fresh
 		if fromCoordinator {

@@ -42,6 +42,9 @@ type Record struct {
 	// Exact asks Apply and Submit to set the Newer field only if the key really has a newer version. Finding that
 	// out may take a table read. Lost or unreadable tables are assumed to contain the key. The flag is not stored.
 	Exact bool
+	// Estimated is an output of Apply and Submit. It is set if the record asked for an exact Newer, but a lost or
+	// unreadable table allowed only an upper bound. The record may then be the key's newest. The flag is not stored.
+	Estimated bool
 	// Owed marks a record that tombstone GC is waiting for: Options.Horizon cannot advance until the record is
 	// written. A nearly full volume still accepts a limited amount of such records, so that GC can free space. The
 	// flag is not stored.
