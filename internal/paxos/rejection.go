@@ -207,7 +207,7 @@ func (a *Acceptor) MarkOldProposalReceived(ballot uint64) { storeMax(&a.maxOldPr
 
 // MarkVisibilityUnknown records that the owner has stored the write with the given timestamp, but cannot tell whether
 // it is the key's newest. Reads may return the write later, so the owner must not deny that it was visible. The same
-// holds for its parent write, whose timestamp is lower.
+// holds for its parent write, so the mark applies to all writes up to the timestamp, whatever their key.
 func (a *Acceptor) MarkVisibilityUnknown(stamp uint64) { storeMax(&a.maxUnknownWrite, stamp) }
 
 // mayHaveForgotten reports whether the write may have been visible at this owner without an entry in its tables.
@@ -282,7 +282,7 @@ func (a *Acceptor) AckOrRejectWrite(token uint64, writeID, newer vclock.Dot, now
 //	was acknowledged before                    acknowledges again, or rejects with WasVisible if
 //	                                           a Paxos write may have read and replaced it
 //	is the key's newest, or was read by Paxos  rejects with WasVisible
-//	may have arrived before a restart          rejects with VisibilityUnknown
+//	may have been visible without a trace      rejects with VisibilityUnknown
 //	conflicts with no higher ballot            rejects with the dot of the newer write
 //	is any other write                         rejects with NeverVisible, or VisibilityUnknown if unsure
 type writeConflict struct {
@@ -346,7 +346,7 @@ func (f writeConflict) chooseResponse() (writeConflictResponse, WriteVisibility)
 		// effect through another owner.
 		return rejectWithBallot, WasVisible
 	case f.mayHaveForgotten:
-		// The owner may have seen the write before it restarted.
+		// The owner may have seen the write before it restarted, or while it could not read a table.
 		return rejectWithBallot, VisibilityUnknown
 	case !f.hasHigherBallot:
 		// Only a newer last-writer-wins write conflicts, so the coordinator may retry with a higher timestamp.

@@ -26,6 +26,7 @@ func TestObjection(t *testing.T) {
 		"a promise that has been swept": {func(a *Acceptor) { promise(a); a.ForgetPromises(now, slices.Concat(a.Promises())) }, later, WriteIDForBallot(above)},
 		"a strong write began with it":  {func(a *Acceptor) { a.MarkParentWrite(token, ParentWriteID(&builtOn)) }, later, WriteIDForBallot(above + uint64(WasVisible))},
 		"the owner has crashed since":   {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
+		"a table was unreadable":        {func(a *Acceptor) { a.MarkVisibilityUnknown(write.Stamp + 1) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
 		"the owner has restarted since": {func(a *Acceptor) { a.SetRestartTimestamp(write.Stamp) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
 		"a read has had it stored earlier": {func(a *Acceptor) { a.MarkWriteReceivedIndirectly(token, write); promise(a) },
 			later, vclock.Dot{}},
