@@ -317,11 +317,14 @@ func (o *openTable) release() error {
 
 // open returns a reader for the table. It loads the top-level index, and the filter and full index if they fit in
 // memory.
-func (f *tableFile) open() (openTable, error) { return f.openUsingRCUShard(int(f.ID % readSlots)) }
+func (f *tableFile) open() (openTable, error) {
+	return f.openUsingRCUShard(int(f.ID%readSlots), false)
+}
 
 // openUsingRCUShard is like open, but lets the caller choose a shard of the RCU reader counters, to avoid
-// contention between cores.
-func (f *tableFile) openUsingRCUShard(slot int) (o openTable, err error) {
+// contention between cores. If readTail is set, the first load reads the table's end at once, which takes more bytes
+// but less time.
+func (f *tableFile) openUsingRCUShard(slot int, readTail bool) (o openTable, err error) {
 	grace := &f.t.metadata.rcu
 	in := grace.enter(slot)
 	o.file = loadAndPin(&f.file)
@@ -333,7 +336,11 @@ func (f *tableFile) openUsingRCUShard(slot int) (o openTable, err error) {
 		o.file.used.Store(true)
 	}
 	if err == nil && f.hasMetadataToLoad() {
-		err = f.loadMetadata(o.file.file)
+		file := o.file.file
+		if readTail && f.topIndex.Load() == nil {
+			file = table.WithCachedTail(file, f.Meta)
+		}
+		err = f.loadMetadata(file)
 		if o.index == nil {
 			in = grace.enter(slot)
 			o.index = loadAndPin(&f.index)

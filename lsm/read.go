@@ -143,7 +143,7 @@ func (l *lookup) searchTables(t *Tree, v *version, token uint64, key []byte) err
 // already passed the table's filter.
 func (l *lookup) searchTable(t *Tree, v *version, f *tableFile, filterChecked bool, token uint64, key []byte) error {
 	l.releaseLargeReadSlots()
-	o, err := f.openUsingRCUShard(l.slot)
+	o, err := f.openUsingRCUShard(l.slot, true)
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -35,4 +36,23 @@ func TestSmallTablesAreCheap(t *testing.T) {
 	require.Positive(t, m.OpenTables)
 	require.EqualValues(t, m.OpenTables, reads.Load())
 	require.Less(t, m.MetadataBytes, int64(m.OpenTables)*2<<10)
+}
+
+// TestFirstGetAfterOpenIsCheap checks that a get waits for one read to load a small table, and one for its block.
+func TestFirstGetAfterOpenIsCheap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var reads atomic.Int64
+		o := &Options{FS: countingTableReads(&reads), MemoryBytes: 4 << 20}
+		tree := open(t, o)
+		require.NoError(t, tree.Put([]byte("key"), []byte("value")))
+		require.NoError(t, tree.Flush())
+		require.NoError(t, tree.Close())
+
+		tree = open(t, o)
+		defer func() { require.NoError(t, tree.Close()) }()
+		synctest.Wait()
+		reads.Store(0)
+		requireGet(t, tree, []byte("key"), "value")
+		require.EqualValues(t, 2, reads.Load())
+	})
 }
