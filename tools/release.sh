@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tags the current commit as a release of the store, the contrib modules and kvctl.
 #
-#   tools/release.sh v0.8.0
+#   tools/release.sh v0.9.0
 #
 # It changes no file and no branch, and pushes nothing. See docs/internals/releasing.md.
 set -euo pipefail
@@ -19,7 +19,7 @@ module=$(awk '$1 == "module" {print $2; exit}' go.mod)
 number='(0|[1-9][0-9]*)'
 word="($number|[0-9]*[A-Za-z-][0-9A-Za-z-]*)"
 [[ $# == 1 && $version =~ ^v[01]\.$number\.$number(-$word(\.$word)*)?$ ]] ||
-	fail "give a version such as v0.8.0 or v1.0.0-rc.1; from v2 on Go wants other module paths"
+	fail "give a version such as v0.9.0 or v1.0.0-rc.1; from v2 on Go wants other module paths"
 [[ $module != example.com/* ]] ||
 	fail "nobody can fetch $module; run tools/set-module-path.sh with the real path, and commit"
 grep -qF "Version = \"$version\"" internal/base/release/release.go ||
