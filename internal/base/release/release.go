@@ -4,4 +4,4 @@ package release
 
 // Version is the version that kvctl, the metrics and the console report. It matches the newest changelog entry.
 // While that entry is "Unreleased", it is the next version with the suffix "-dev".
-const Version = "v0.9.0"
+const Version = "v0.10.0-dev"

@@ -31,6 +31,7 @@ func TestReleasedModulesBuild(t *testing.T) {
 		{"0.6.0", []string{"resp", "s3", "telemetry"}},
 		{"0.7.0", []string{"resp", "s3", "telemetry"}},
 		{"0.8.0", []string{"resp", "s3", "telemetry"}},
+		{"0.9.0", []string{"resp", "s3", "telemetry"}},
 	} {
 		t.Run(release.version, func(t *testing.T) {
 			source := launch.UnpackRelease(t, release.version)
