@@ -11,7 +11,7 @@
 //	everyday  the test, and the phases of one run
 //	patterns  the table of patterns, with their loads and budgets
 //	world     the cluster, the instances of the service, and the rolling deploy
-//	volume    the latencies of a healthy disk
+//	volume    the latencies of a healthy disk, and a limit on its throughput
 //	traffic   the arrival of requests
 //	figures   what is measured, and its comparison with a budget
 //	recipes   the workloads of docs/recipes.md
@@ -25,6 +25,7 @@
 //	observe     the test that runs the scenario of a seed
 //	parameters  what a seed draws for any pattern: sizes, timeouts, levels and a disturbance
 //	families    patterns whose workloads are drawn too
+//	writes      puts and batches on slow, uneven or limited disks
 //	sequences   one caller's random sequences of calls, and their answers
 //	calls       the calls of those sequences
 //	newer       the options that not all of those releases have

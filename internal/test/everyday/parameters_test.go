@@ -24,10 +24,14 @@ type parameters struct {
 	hastyTimeout time.Duration
 	hastyEvery   int // one in so many callers has hastyTimeout; zero means none
 
+	maxSync              time.Duration
+	volumeBytesPerSecond int64 // zero means no limit
+
 	disturbance        disturbance
 	disturbAfter       time.Duration
 	joiners            int
 	moveBytesPerSecond int64
+	syncDelay          time.Duration // is added to each sync of a disk that has slowed down
 
 	// expectFailures makes a failed request a figure instead of a failure of the test.
 	expectFailures bool
@@ -37,17 +41,19 @@ type parameters struct {
 type disturbance string
 
 const (
-	undisturbed    disturbance = "none"
-	nodesJoin      disturbance = "join"
-	nodeStops      disturbance = "stop"
-	nodeCrashes    disturbance = "crash"
-	rollingDeploy  disturbance = "deploy"
-	nodesAreCutOff disturbance = "partition"
+	undisturbed      disturbance = "none"
+	nodesJoin        disturbance = "join"
+	nodeStops        disturbance = "stop"
+	nodeCrashes      disturbance = "crash"
+	rollingDeploy    disturbance = "deploy"
+	nodesAreCutOff   disturbance = "partition"
+	disksSlowDown    disturbance = "slow-disks"
+	replicaSlowsDown disturbance = "slow-replica"
 )
 
 // usualParameters returns the parameters for which the budgets hold.
 func usualParameters(seed uint64) parameters {
-	return parameters{trafficSeed: seed, sizeFactor: 1, ttlFactor: 1, timeout: requestTimeout}
+	return parameters{trafficSeed: seed, sizeFactor: 1, ttlFactor: 1, timeout: requestTimeout, maxSync: maxSync}
 }
 
 // ttl scales the usual TTL of a pattern.
@@ -101,6 +107,8 @@ func drawWorld(seed uint64) (w *world, description string) {
 		w.drawPartitions(d)
 	case seed%50 == 23:
 		w.pattern = drawOverwrites(d)
+	case seed%6 == 4:
+		w.drawWriteScenario(d, seed/6)
 	default:
 		w.drawUsualScenario(d, seed)
 	}
@@ -184,6 +192,12 @@ func (w *world) disturb() {
 		w.deploy()
 	case nodesAreCutOff:
 		w.cutOffNodesInTurn()
+	case disksSlowDown:
+		for i := range owners {
+			w.cluster.SlowDisk(i, w.syncDelay)
+		}
+	case replicaSlowsDown:
+		w.cluster.SlowDisk(owners-1, w.syncDelay)
 	}
 }
 

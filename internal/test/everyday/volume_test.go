@@ -63,6 +63,41 @@ func (v *volume) nextLatency(kind vfs.Kind) (latency time.Duration) {
 	return latency
 }
 
+// A throughputLimit completes the syncs of one disk in turn, each in the time that its file's new bytes need.
+type throughputLimit struct {
+	bytesPerSecond int64
+
+	mu       sync.Mutex
+	unsynced map[string]int64 // bytes, by file name
+	freeAt   time.Time
+}
+
+func newThroughputLimit(bytesPerSecond int64) *throughputLimit {
+	return &throughputLimit{bytesPerSecond: bytesPerSecond, unsynced: map[string]int64{}}
+}
+
+// delay is a vfs.Hook.
+func (l *throughputLimit) delay(op vfs.Op) error {
+	time.Sleep(l.enqueue(op))
+	return nil
+}
+
+// enqueue returns how long op must wait for its own transfer and for the earlier ones.
+func (l *throughputLimit) enqueue(op vfs.Op) (wait time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case op.Kind == vfs.OpWrite:
+		l.unsynced[op.Name] += op.Len
+	case op.Kind.Syncs():
+		transfer := time.Duration(l.unsynced[op.Name]) * time.Second / time.Duration(l.bytesPerSecond)
+		delete(l.unsynced, op.Name)
+		wait = max(time.Until(l.freeAt), 0) + transfer
+		l.freeAt = time.Now().Add(wait)
+	}
+	return wait
+}
+
 // diskTraffic counts the work of all disks of a cluster.
 type diskTraffic struct {
 	operations atomic.Int64 // reads and syncs

@@ -100,7 +100,7 @@ type instance struct {
 // Further spares join as owners.
 func (w *world) clusterOptions() *kvtest.Options {
 	return &kvtest.Options{
-		Nodes: owners, Spares: 1 + w.joiners, MinSync: minSync, MaxSync: maxSync, Stall: time.Minute,
+		Nodes: owners, Spares: 1 + w.joiners, MinSync: minSync, MaxSync: w.maxSync, Stall: time.Minute,
 		// kvtest asks for the distance once for each message between nodes.
 		Distance: func(_, _ int) time.Duration {
 			w.messages.Add(1)
@@ -119,6 +119,9 @@ func (w *world) clusterOptions() *kvtest.Options {
 			o.Partitions = w.partitions
 			o.MemoryBytes = cmp.Or(w.pattern.memoryBytes, podMemoryBytes)
 			o.FS = vfs.Faulty(o.FS, newVolume(o.Seed).delay)
+			if w.volumeBytesPerSecond > 0 {
+				o.FS = vfs.Faulty(o.FS, newThroughputLimit(w.volumeBytesPerSecond).delay)
+			}
 			o.FS = vfs.Faulty(o.FS, w.disks.count)
 		},
 	}
