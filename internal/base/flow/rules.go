@@ -2,223 +2,178 @@ package flow
 
 import (
 	"math"
-	"slices"
 	"time"
 )
 
-// Never is the age of an event that has not happened.
-const Never = time.Duration(math.MaxInt64)
-
 const (
-	// minQueueDelay is the latency, beyond the round trip, below which a timeout never shows an overload.
-	minQueueDelay = 100 * time.Millisecond
+	// CalmTime is how long a limit lasts after the last write that failed or reached it.
+	CalmTime = time.Second
+	// maxLimitTime ends a limit although writes still reach it, because that proves no overload.
+	maxLimitTime = 30 * time.Second
+	// minFailures keeps the first few writes to an idle owner from setting a limit.
+	minFailures = 5
+	// minFailingTime keeps one burst from setting a limit, since its failures are over at once.
+	minFailingTime = 250 * time.Millisecond
+	// minBacklog is what an owner may have unanswered under any limit, so that its rate can recover from zero.
+	minBacklog = 64 << 10
 	// timeLeftDivisor limits a queue to a part of a write's time. The rest is left for stalls, and for a second round trip.
 	timeLeftDivisor = 4
-	// shareDivisor leaves most of a buffer for the slowest owner, which also gets the writes that the others can take.
-	shareDivisor = 4
-	// relaxTime is the time in which a limit doubles while the buffer does not overflow. A limit that is too low would
-	// otherwise refuse writes forever.
+	// overflowDivisor leaves most of a buffer for the slowest owner, which also gets the writes that the others can take.
+	overflowDivisor = 8
+	// relaxTime is the time in which the limit after an overflow doubles.
 	relaxTime = 4 * time.Second
-	// minBacklog is what an owner may have unanswered however slow it is, so that its rate can recover from zero.
-	minBacklog = 64 << 10
-	// maxCostRatio is how many times a write's own cost the writes under way count against it, at most.
+	// maxCostRatio is how many times a write's own cost each write under way counts against it, at most.
 	maxCostRatio = 4
-	// forgetAfter is the time after which a failure sets no limit at all.
-	forgetAfter = 30 * time.Second
-	// minCalmTime is how long an owner must stay below its limit to show that it keeps up with all writes.
-	minCalmTime = 500 * time.Millisecond
-	// maxStreakGap is the pause after which an owner's queue is assumed to have drained.
-	maxStreakGap = 100 * time.Millisecond
-	// maxBurstTime is how long writes must keep finding an owner at its limit before they are refused.
-	maxBurstTime = 50 * time.Millisecond
+	// maxFill is the part of an owner's buffer that the bulk writes of all coordinators may fill.
+	maxFill = 0.85
 )
 
-const (
-	// maxBulkDelay is how long bulk writes may make other writes wait at an owner.
-	maxBulkDelay = 100 * time.Millisecond
-	// workPerWAL is about how long an owner works on a batch, as a multiple of the time until it answers. The rest is for the
-	// flush and the compactions.
-	workPerWAL = 3
-	// minOwnFraction bounds an estimate that is too low when a load begins.
-	minOwnFraction = 0.1
-	// maxBulkFill is the part of an owner's buffer that the bulk writes of all coordinators may fill.
-	maxBulkFill = 0.85
-	// minDistance is the round trip from which bulk writes are mostly on their way, rather than in the owner's buffer.
-	minDistance = 10 * time.Millisecond
-	// distantSlack is the latency, beyond two round trips, up to which a distant owner counts as keeping up.
-	distantSlack = 50 * time.Millisecond
-	// hungFactor is how many times the latency of the other owners a silence must last, so that large batches do not look like a hang.
-	hungFactor = 4
-)
+// A history describes what became of the recent writes to one owner.
+type history struct {
+	// storedCost and failedCost sum the cost of recent messages, and failures counts the latter. All three decay.
+	storedCost, failedCost, failures float64
+	// failingSince and failedAt are the start and the end of the latest series of failures.
+	failingSince, failedAt time.Duration
+	// limitedAt is when most writes last failed, and reachedAt is when the limit last held a write back.
+	limitedAt, reachedAt time.Duration
+	// longestWait is the longest wait among the failures that have set the limit.
+	longestWait time.Duration
+	// overflowedAt is when a write last failed because the owner's queue was full. overflowBacklog is the highest cost that the
+	// owner had unanswered in that series of overflows.
+	overflowedAt    time.Duration
+	overflowBacklog int64
+}
 
-// A Reading is what a coordinator knows about one owner.
-type Reading struct {
-	// Unanswered is the cost of the writes under way, and Rate is the cost that the owner has lately stored per second.
-	Unanswered int64
-	Rate       float64
-	// RoundTrip is the latency of the network. Fastest is that of a write which meets no queue, and Slowest is the recent peak.
-	RoundTrip, Fastest, Slowest time.Duration
-	// SinceOverflow and SinceTimeout are the ages of the last signs of overload, or Never.
-	SinceOverflow, SinceTimeout time.Duration
-	// TimedOutAfter is how long the most patient of the writes that timed out has waited.
-	TimedOutAfter time.Duration
+// Forever is the wait of a write that an owner has refused, since no timeout would have been long enough.
+const Forever = time.Duration(math.MaxInt64)
+
+// A Failure describes a message whose writes have missed their level because of an owner.
+type Failure struct {
+	Cost int64
+	// Waited is how long the writes waited for the owner in vain, or Forever.
+	Waited time.Duration
+	// IsShared is set if this node's own replica was behind too.
+	IsShared bool
+}
+
+// afterFailure returns the history after a further failure. storedAt is when the owner last stored a write, and unanswered is
+// the cost of the writes that are still under way to it.
+func (h history) afterFailure(now time.Duration, f Failure, storedAt time.Duration, unanswered int64) history {
+	if age(now, h.failedAt) >= CalmTime {
+		h.failingSince = now
+	}
+	h.failedAt = now
+	h.failures++
+	h.failedCost += float64(f.Cost)
+	if f.Waited == Forever {
+		h = h.afterOverflow(now, unanswered)
+	}
+	mostFail := h.failedCost > h.storedCost && h.failures >= minFailures && now-h.failingSince >= minFailingTime
+	// An owner that neither stores nor refuses writes is hung or unreachable, and a limit would not help it. However, the late
+	// answers of other members never arrive, so this node's own replica stands for them.
+	isSilent := !f.IsShared && max(storedAt, h.overflowedAt) < h.failingSince-f.Waited/2
+	if isSilent || !mostFail {
+		return h
+	}
+	if !h.isLimited(now) {
+		h.longestWait = 0
+	}
+	h.longestWait = max(h.longestWait, f.Waited)
+	h.limitedAt = now
+	return h
+}
+
+func (h history) afterOverflow(now time.Duration, unanswered int64) history {
+	if age(now, h.overflowedAt) >= CalmTime {
+		h.overflowBacklog = 0
+	}
+	h.overflowedAt = now
+	h.overflowBacklog = max(h.overflowBacklog, unanswered)
+	return h
+}
+
+func (h history) isLimited(now time.Duration) bool {
+	return age(now, h.limitedAt) < maxLimitTime && age(now, max(h.limitedAt, h.reachedAt)) < CalmTime
+}
+
+// limit returns the cost that the owner may have unanswered when a further write is sent.
+func (h history) limit(now, timeLeft time.Duration) float64 {
+	// The timeouts of much less patient callers say nothing about this write.
+	if !h.isLimited(now) || timeLeft/2 > h.longestWait {
+		return math.Inf(1)
+	}
+	storedInTime := h.storedCost * float64(timeLeft/timeLeftDivisor) / float64(averagingTime)
+	return min(max(storedInTime, minBacklog), h.limitAfterOverflow(now))
+}
+
+// limitAfterOverflow returns the cost that is expected to fit into the owner's buffer. It starts from what this coordinator had
+// there at the overflow, so it does not depend on how many members are idle.
+func (h history) limitAfterOverflow(now time.Duration) float64 {
+	doublings := float64(age(now, h.overflowedAt)) / float64(relaxTime)
+	return float64(max(h.overflowBacklog/overflowDivisor, minBacklog)) * math.Exp2(doublings)
+}
+
+// backlogFor returns the part of the unanswered cost that counts against a further write. A few large values would otherwise
+// cause the refusal of all small writes, which frees almost nothing.
+func backlogFor(cost, unansweredCost, unansweredWrites int64) float64 {
+	return float64(min(unansweredCost, unansweredWrites*maxCostRatio*cost))
 }
 
 // A Buffer describes an owner's WAL buffer, which all coordinators share.
 type Buffer struct {
 	Bytes        int64
 	Coordinators int
-	// Standbys is the number of coordinators that store no data.
-	Standbys int
 }
 
-// share returns one coordinator's part of the buffer. The rest is left for repairs and for writes that exceed a limit.
-func (b Buffer) share() float64 { return 0.75 * float64(b.Bytes) / float64(b.Coordinators) }
+// share returns the part of the buffer that is safe to use even if all coordinators are busy.
+func (b Buffer) share() float64 { return maxFill * float64(b.Bytes) / float64(b.Coordinators) }
 
-// storedIn returns the cost that the owner stores in the given time.
-func (r Reading) storedIn(d time.Duration) float64 { return r.Rate * d.Seconds() }
-
-// latencyWith returns the latency of a write that waits in a queue for the given time. A write may wait for one sync before
-// its own, so a slow disk needs more time even without a queue.
-func (r Reading) latencyWith(queued time.Duration) time.Duration {
-	return r.RoundTrip + max(queued, 3*(r.Fastest-r.RoundTrip))
+// window returns the cost of the bulk writes that a coordinator may have under way to one owner. own and foreign are the
+// recent traffic of that coordinator and of the others.
+func (b Buffer) window(own, foreign float64) float64 {
+	return max(b.share(), maxFill*float64(b.Bytes)*own/(own+foreign+1))
 }
 
-// isOverloadedFor reports whether the owner has lately refused a write, or made one time out. The timeouts of much less patient
-// callers say nothing about a write with the given time, because a short stall causes them too.
-func (r Reading) isOverloadedFor(timeLeft time.Duration) bool {
-	return r.SinceOverflow < forgetAfter || (r.SinceTimeout < forgetAfter && timeLeft <= 2*r.TimedOutAfter)
+// An ownerState describes one owner of a batch that waits.
+type ownerState struct {
+	isDistant bool
+	// isFull is set if the batch exceeds the owner's window.
+	isFull bool
+	// isClosed is set if the batch exceeds a limit that failures have set, or if an earlier batch waits for the owner.
+	isClosed bool
 }
 
-// hasRoom reports whether the owner is expected to store a further write within timeLeft, without overflowing its buffer.
-func (r Reading) hasRoom(timeLeft time.Duration, b Buffer) bool {
-	if !r.isOverloadedFor(timeLeft) {
-		return true
-	}
-	inTime := max(r.storedIn(r.latencyWith((timeLeft-r.RoundTrip)/timeLeftDivisor)), minBacklog)
-	inBuffer := r.queueLimit(b) + r.storedIn(r.RoundTrip)
-	return float64(r.Unanswered) < min(inTime, inBuffer)
-}
-
-// queueLimit returns the cost of the single writes that may wait in the owner's buffer. Any number of standbys may be idle, so
-// writes that meet no queue may use their shares too.
-func (r Reading) queueLimit(b Buffer) float64 {
-	withoutStandbys := Buffer{Bytes: b.Bytes, Coordinators: max(b.Coordinators-b.Standbys, 1)}
-	unqueued := min(r.storedIn(r.latencyWith(0)-r.RoundTrip), r.bufferLimit(withoutStandbys)/shareDivisor)
-	return max(r.bufferLimit(b)/shareDivisor, unqueued)
-}
-
-// backlogFor returns the part of the unanswered cost that counts against a further write. A few large values would otherwise
-// cause the refusal of all small writes, which frees almost nothing.
-func (r Reading) backlogFor(cost, unansweredWrites int64, timeLeft time.Duration) int64 {
-	if wouldTimeOut := float64(r.Unanswered) > r.storedIn(timeLeft); wouldTimeOut {
-		return r.Unanswered
-	}
-	return min(r.Unanswered, unansweredWrites*maxCostRatio*cost)
-}
-
-// bufferLimit returns the cost that may wait in the owner's buffer. There is no limit unless the buffer has overflowed.
-func (r Reading) bufferLimit(b Buffer) float64 {
-	if r.SinceOverflow >= forgetAfter {
-		return math.Inf(1)
-	}
-	return b.share() * math.Exp2(float64(r.SinceOverflow)/float64(relaxTime))
-}
-
-// blamesOverload reports whether a timeout after the time waited shows an overload. The latency of an overloaded owner rises
-// towards the timeout. An owner that hangs, is cut off or loses messages answers quickly or not at all.
-func (r Reading) blamesOverload(waited time.Duration) bool {
-	return IsNearTimeout(r.Slowest-r.RoundTrip, waited-r.RoundTrip)
-}
-
-// IsNearTimeout reports whether an owner's delay is long enough to explain a timeout after the time waited.
-func IsNearTimeout(delay, waited time.Duration) bool { return delay >= max(waited/2, minQueueDelay) }
-
-// hasCaughtUp reports whether an owner's failures were due to a stall or a peak that has passed. Their limit must then end, or
-// the next short stall would refuse writes that can succeed. sinceTrouble is the time since a write failed or found the owner
-// at its limit, and queued is how long the latest write has waited.
-func hasCaughtUp(sinceTrouble, queued time.Duration) bool {
-	return sinceTrouble >= minCalmTime && queued < minQueueDelay/2
-}
-
-// A streak is a span of time in which writes kept finding an owner at its limit.
-type streak struct{ since, last time.Duration }
-
-// extend returns the streak after a further such write.
-func (s streak) extend(now time.Duration) streak {
-	if s.last == 0 || now-s.last > maxStreakGap {
-		return streak{since: now, last: now}
-	}
-	return streak{since: s.since, last: now}
-}
-
-// mayBeBurst reports whether the streak is too short to show a standing queue.
-func (s streak) mayBeBurst() bool { return s.last-s.since < maxBurstTime }
-
-// bulkWindow returns the cost of the bulk writes that may be under way to the owner. ownFraction is this coordinator's part
-// of all bulk writes.
-func (r Reading) bulkWindow(b Buffer, ownFraction float64) float64 {
-	queued := max(b.share(), ownFraction*maxBulkFill*float64(b.Bytes))
-	if isOnlyDistant := r.RoundTrip >= minDistance && r.Slowest < 2*r.RoundTrip+distantSlack; isOnlyDistant {
-		queued = math.Inf(1)
-	}
-	return min(queued, r.bufferLimit(b)) + r.storedIn(r.RoundTrip)
-}
-
-// delaysCallers reports whether the bulk writes under way keep other writes waiting at the owner for long.
-func (r Reading) delaysCallers() bool {
-	longest := r.latencyWith(maxBulkDelay)
-	return r.Slowest > longest && float64(r.Unanswered) > r.storedIn(longest)
-}
-
-// A bulkWait describes the owners of a waiting batch.
-type bulkWait struct {
-	owners int
-	// latencies holds the recent peak of each owner that is behind.
-	latencies []time.Duration
-}
-
-// isOver reports whether a batch must stop waiting. After half of its time it no longer waits for a minority. If most owners
-// are behind, sending it early would only overflow their buffers, so it waits for as long as it could still succeed.
-func (w bulkWait) isOver(waited, timeout time.Duration) bool {
-	if waited < timeout/2 {
-		return false
-	}
-	if 2*len(w.latencies) <= w.owners {
-		return true
-	}
-	return timeout-waited <= max(2*slices.Min(w.latencies), timeout/4)
-}
-
-// A progress describes how an owner answers bulk writes.
-type progress struct {
-	// silence is how long the owner has had batches without storing one, and slowest is its recent peak latency.
-	silence, slowest time.Duration
-}
-
-// isHungAmong reports whether the owner has long been silent, although half of a batch's owners answer much sooner.
-func (p progress) isHungAmong(owners []progress) bool {
-	prompt := 0
+// findObstacles returns the indexes of the owners that cannot take a batch now. The writes to a distant owner may just be
+// on their way, so its window counts only if most nearby owners are full too.
+func findObstacles(owners []ownerState) (indexes []int) {
+	nearby := 0
+	nearbyFull := 0
 	for _, o := range owners {
-		if hungFactor*max(o.silence, o.slowest) < p.silence {
-			prompt++
+		if o.isDistant {
+			continue
+		}
+		nearby++
+		if o.isFull || o.isClosed {
+			nearbyFull++
 		}
 	}
-	return p.silence >= maxHeldTime && 2*prompt >= len(owners)
+	for i, o := range owners {
+		windowCounts := !o.isDistant || 2*nearbyFull > nearby
+		if o.isClosed || (o.isFull && windowCounts) {
+			indexes = append(indexes, i)
+		}
+	}
+	return indexes
 }
 
-// keepsHalfPace reports whether an owner is fast enough for bulk writes to wait for it.
-func keepsHalfPace(sent, storedInTime int64) bool { return 2*storedInTime >= sent }
+// decayAfter returns the factor by which a sum with the given time constant shrinks in the elapsed time.
+func decayAfter(elapsed, timeConstant time.Duration) float64 {
+	return math.Exp(-float64(elapsed) / float64(timeConstant))
+}
 
-// nextHeldTime updates how much longer a Gate has held the quorums idle than they have worked. Zero means that they work at
-// least half of the time.
-//
-// A coordinator sees the quorums work only while its own batches wait. It misses their background work, and the batches
-// of other coordinators, so it scales the time that it sees.
-func nextHeldTime(held, elapsed time.Duration, isHolding bool, ownFraction float64) time.Duration {
-	if isHolding {
-		return min(held+elapsed, maxHeldTime)
+func age(now, at time.Duration) time.Duration {
+	if at == 0 {
+		return Forever
 	}
-	scale := workPerWAL / max(ownFraction, minOwnFraction)
-	return max(held-time.Duration(scale*float64(min(elapsed, maxHeldTime))), 0)
+	return now - at
 }

@@ -9,239 +9,137 @@ import (
 )
 
 const (
-	ms = time.Millisecond
-	kB = 1000
+	ms  = time.Millisecond
+	kB  = 1000
+	now = time.Minute
 )
 
-// buffer gives each coordinator a share of 400 kB.
-var buffer = Buffer{Bytes: 1600 * kB, Coordinators: 3}
+var unlimited = math.Inf(1)
 
-// An ownerState changes a reading of a healthy, near owner that stores 1 MB/s.
-type ownerState func(*Reading)
-
-func readingOf(states ...ownerState) Reading {
-	r := Reading{Rate: 1000 * kB, Fastest: ms, Slowest: ms, SinceOverflow: Never, SinceTimeout: Never, TimedOutAfter: time.Second}
-	for _, change := range states {
-		change(&r)
+func TestWhichFailureSetsALimit(t *testing.T) {
+	timeout := Failure{Cost: kB, Waited: time.Second}
+	shared := Failure{Cost: kB, Waited: time.Second, IsShared: true}
+	overflow := Failure{Cost: kB, Waited: Forever}
+	failing := history{storedCost: 50 * kB, failedCost: 50 * kB, failures: 50, failingSince: now - 300*ms, failedAt: now - ms}
+	for name, test := range map[string]struct {
+		change   func(h *history)
+		failure  Failure
+		storedAt time.Duration
+		want     bool
+	}{
+		"most time out":             {nil, timeout, now - ms, true},
+		"most overflow":             {nil, overflow, now - ms, true},
+		"most succeed":              {func(h *history) { h.storedCost = 52 * kB }, timeout, now - ms, false},
+		"one large batch":           {func(h *history) { h.failures = 0 }, timeout, now - ms, false},
+		"one burst":                 {func(h *history) { h.failingSince = now - 10*ms }, overflow, now - ms, false},
+		"first after a calm":        {func(h *history) { h.failedAt = now - CalmTime }, overflow, now - ms, false},
+		"stored until it was late":  {nil, timeout, now - 700*ms, true},
+		"hung or cut off":           {nil, timeout, now - 1300*ms, false},
+		"never heard of":            {nil, timeout, 0, false},
+		"own replica is behind too": {nil, shared, now - 1300*ms, true},
+		"silent after an overflow":  {func(h *history) { h.overflowedAt = now - 100*ms }, timeout, 0, true},
+	} {
+		h := failing
+		if test.change != nil {
+			test.change(&h)
+		}
+		require.Equal(t, test.want, h.afterFailure(now, test.failure, test.storedAt, 0).isLimited(now), name)
 	}
-	return r
 }
 
-func overflowed(ago time.Duration) ownerState { return func(r *Reading) { r.SinceOverflow = ago } }
-func timedOut(ago time.Duration) ownerState   { return func(r *Reading) { r.SinceTimeout = ago } }
-func stores(rate float64) ownerState          { return func(r *Reading) { r.Rate = rate } }
-func syncs(d time.Duration) ownerState        { return func(r *Reading) { r.Fastest = d } }
-func peaks(d time.Duration) ownerState        { return func(r *Reading) { r.Slowest = d } }
-func owes(cost int64) ownerState              { return func(r *Reading) { r.Unanswered = cost } }
-
-func distant(r *Reading) {
-	r.RoundTrip = 200 * ms
-	r.Fastest = 200 * ms
-	r.Slowest = 210 * ms
+func TestEndedLimitForgetsItsPatientCallers(t *testing.T) {
+	h := history{failures: 50, failingSince: now - time.Second, failedAt: now - ms, longestWait: Forever}
+	hasty := Failure{Cost: kB, Waited: 100 * ms}
+	h.limitedAt = now - ms
+	require.Equal(t, Forever, h.afterFailure(now, hasty, now, 0).longestWait)
+	h.limitedAt = now - CalmTime
+	require.Equal(t, 100*ms, h.afterFailure(now, hasty, now, 0).longestWait)
 }
 
-func TestHasRoom(t *testing.T) {
-	const unlimited = math.MaxInt64
-	for _, test := range []struct {
-		name     string
-		owner    Reading
+func TestLimit(t *testing.T) {
+	// The owner stores 1,000 kB a second.
+	limited := history{storedCost: 750 * kB, limitedAt: now - ms, longestWait: time.Second}
+	overflowed := func(ago time.Duration, backlog int64) func(*history) {
+		return func(h *history) {
+			h.longestWait = Forever
+			h.overflowedAt = now - ago
+			h.overflowBacklog = backlog
+		}
+	}
+	reached := func(limitedAgo time.Duration) func(*history) {
+		return func(h *history) {
+			h.limitedAt = now - limitedAgo
+			h.reachedAt = now - ms
+		}
+	}
+	for name, test := range map[string]struct {
+		change   func(h *history)
 		timeLeft time.Duration
-		limit    int64
+		want     float64
 	}{
-		{"no failure", readingOf(), ms, unlimited},
-		{"an old failure", readingOf(overflowed(time.Minute), timedOut(time.Minute)), ms, unlimited},
-		{"a timeout", readingOf(timedOut(0)), time.Second, 250 * kB},
-		{"a timeout, for a patient caller", readingOf(timedOut(0)), 8 * time.Second, unlimited},
-		{"an overflow", readingOf(overflowed(0)), 8 * time.Second, 100 * kB},
-		{"an earlier overflow", readingOf(overflowed(2 * relaxTime)), 8 * time.Second, 400 * kB},
-		{"an earlier overflow, for an impatient caller", readingOf(overflowed(2 * relaxTime)), time.Second, 250 * kB},
-		{"no progress", readingOf(timedOut(0), stores(0)), time.Second, minBacklog},
-		{"slow syncs", readingOf(timedOut(0), syncs(300*ms)), time.Second, 900 * kB},
-		{"distance", readingOf(timedOut(0), distant), time.Second, 400 * kB},
-		{"distance and an overflow", readingOf(overflowed(0), distant), 8 * time.Second, 300 * kB},
+		"nothing has failed":     {func(h *history) { h.limitedAt = 0 }, time.Second, unlimited},
+		"a quarter of the time":  {nil, time.Second, 250 * kB},
+		"twice as patient":       {nil, 2 * time.Second, 500 * kB},
+		"much more patient":      {nil, 3 * time.Second, unlimited},
+		"no rate":                {func(h *history) { h.storedCost = 0 }, time.Second, minBacklog},
+		"calm":                   {func(h *history) { h.limitedAt = now - CalmTime }, time.Second, unlimited},
+		"still reached":          {reached(10 * time.Second), time.Second, 250 * kB},
+		"only reached, for long": {reached(maxLimitTime), time.Second, unlimited},
+		"overflow":               {overflowed(0, 1600*kB), 10 * time.Second, 200 * kB},
+		"earlier overflow":       {overflowed(relaxTime, 1600*kB), 10 * time.Second, 400 * kB},
+		"overflow by others":     {overflowed(0, kB), 10 * time.Second, minBacklog},
 	} {
-		r := test.owner
-		r.Unanswered = test.limit - 1
-		require.True(t, r.hasRoom(test.timeLeft, buffer), test.name)
-		if test.limit != unlimited {
-			r.Unanswered = test.limit + 1
-			require.False(t, r.hasRoom(test.timeLeft, buffer), test.name)
+		h := limited
+		if test.change != nil {
+			test.change(&h)
 		}
+		require.InDelta(t, 1/test.want, 1/h.limit(now, test.timeLeft), 1e-12, name)
 	}
 }
 
-func TestBlamesOverload(t *testing.T) {
-	for _, test := range []struct {
-		name   string
-		owner  Reading
-		waited time.Duration
-		want   bool
-	}{
-		{"rising latency", readingOf(peaks(800 * ms)), time.Second, true},
-		{"a hung owner or a lost message", readingOf(), time.Second, false},
-		{"an impatient caller", readingOf(peaks(20 * ms)), 10 * ms, false},
-		{"distance", readingOf(distant), 150 * ms, false},
-		{"distance and a queue", readingOf(distant, peaks(900*ms)), time.Second, true},
-	} {
-		require.Equal(t, test.want, test.owner.blamesOverload(test.waited), test.name)
-	}
-}
-
-func TestHasCaughtUp(t *testing.T) {
-	for _, test := range []struct {
-		name                 string
-		sinceTrouble, queued time.Duration
-		want                 bool
-	}{
-		{"a stall that has passed", 500 * ms, ms, true},
-		{"a gap between refusals", 499 * ms, ms, false},
-		{"a queue just below the limit", time.Second, 50 * ms, false},
-	} {
-		require.Equal(t, test.want, hasCaughtUp(test.sinceTrouble, test.queued), test.name)
-	}
-}
-
-func TestOnlyAStandingQueueIsNoBurst(t *testing.T) {
-	for _, test := range []struct {
-		name    string
-		fullAt  []time.Duration
-		isBurst bool
-	}{
-		{"one moment", []time.Duration{ms, ms, ms}, true},
-		{"a short burst", []time.Duration{ms, 20 * ms, 50 * ms}, true},
-		{"a standing queue", []time.Duration{ms, 20 * ms, 51 * ms}, false},
-		{"few callers", []time.Duration{ms, 101 * ms}, false},
-		{"repeated bursts", []time.Duration{ms, 102 * ms, 203 * ms}, true},
-	} {
-		var s streak
-		for _, now := range test.fullAt {
-			s = s.extend(now)
-		}
-		require.Equal(t, test.isBurst, s.mayBeBurst(), test.name)
-	}
-}
-
-func TestBulkWindow(t *testing.T) {
-	for _, test := range []struct {
-		name                string
-		owner               Reading
-		ownFraction, window float64
-	}{
-		{"a load that begins", readingOf(stores(0)), 0, 400 * kB},
-		{"one of two loaders", readingOf(), 0.5, 680 * kB},
-		{"the only loader", readingOf(), 1, 1360 * kB},
-		{"an overflow", readingOf(overflowed(0)), 1, 400 * kB},
-		{"an earlier overflow", readingOf(overflowed(relaxTime)), 1, 800 * kB},
-		{"distant and slow", readingOf(distant, peaks(time.Second)), 0, 600 * kB},
-	} {
-		require.InDelta(t, test.window, test.owner.bulkWindow(buffer, test.ownFraction), 1, test.name)
-	}
-	require.True(t, math.IsInf(readingOf(distant, stores(0)).bulkWindow(buffer, 0), 1), "distance alone sets no limit")
-}
-
-func TestDelaysCallers(t *testing.T) {
-	for _, test := range []struct {
-		name  string
-		owner Reading
-		want  bool
-	}{
-		{"a long queue", readingOf(owes(101*kB), peaks(101*ms)), true},
-		{"a queue that has become short", readingOf(owes(99*kB), peaks(time.Second)), false},
-		{"a load that begins", readingOf(owes(1000*kB), stores(0)), false},
-		{"slow syncs", readingOf(owes(250*kB), syncs(100*ms), peaks(250*ms)), false},
-		{"distance", readingOf(owes(1000*kB), distant), false},
-	} {
-		require.Equal(t, test.want, test.owner.delaysCallers(), test.name)
-	}
-}
-
-func TestBulkWaitIsOver(t *testing.T) {
-	for _, test := range []struct {
-		name      string
-		latencies []time.Duration
-		after     time.Duration
-	}{
-		{"hung owners", nil, 500 * ms},
-		{"one slow owner", []time.Duration{10 * ms}, 500 * ms},
-		{"a busy quorum", []time.Duration{10 * ms, 10 * ms}, 750 * ms},
-		{"a slow quorum", []time.Duration{time.Second, 200 * ms}, 600 * ms},
-		{"a very slow quorum", []time.Duration{time.Second, time.Second}, 500 * ms},
-	} {
-		w := bulkWait{owners: 3, latencies: test.latencies}
-		require.False(t, w.isOver(test.after-ms, time.Second), test.name)
-		require.True(t, w.isOver(test.after, time.Second), test.name)
-	}
-}
-
-func TestKeepsHalfPace(t *testing.T) {
-	require.True(t, keepsHalfPace(100, 70))
-	require.False(t, keepsHalfPace(100, 40))
-}
-
-func TestNextHeldTime(t *testing.T) {
-	for _, test := range []struct {
-		name          string
-		elapsed, want time.Duration
-		isHolding     bool
-		ownFraction   float64
-	}{
-		{"holding", 100 * ms, 1100 * ms, true, 1},
-		{"holding for long", time.Minute, maxHeldTime, true, 1},
-		{"working alone", 10 * ms, 970 * ms, false, 1},
-		{"working beside another loader", 10 * ms, 940 * ms, false, 0.5},
-		{"a load that begins", 10 * ms, 700 * ms, false, 0},
-		{"idle", time.Minute, 0, false, 1},
-	} {
-		require.Equal(t, test.want, nextHeldTime(time.Second, test.elapsed, test.isHolding, test.ownFraction), test.name)
-	}
-}
-
-func TestIsHungAmong(t *testing.T) {
-	quick := progress{slowest: 10 * ms}
-	silent := progress{silence: maxHeldTime}
-	for _, test := range []struct {
-		name string
-		// The first owner is the one in question.
-		owners []progress
-		want   bool
-	}{
-		{"one of three", []progress{silent, quick, quick}, true},
-		{"one of two", []progress{silent, quick}, true},
-		{"a short stall", []progress{{silence: time.Second}, quick, quick}, false},
-		{"the only owner", []progress{silent}, false},
-		{"most owners", []progress{silent, silent, quick}, false},
-		{"large batches", []progress{silent, {slowest: time.Second}, {slowest: time.Second}}, false},
-	} {
-		require.Equal(t, test.want, test.owners[0].isHungAmong(test.owners), test.name)
-	}
+func TestOverflowRemembersTheHighestBacklogOfItsSeries(t *testing.T) {
+	h := history{}.afterOverflow(now, 900*kB)
+	require.EqualValues(t, 900*kB, h.afterOverflow(now+ms, kB).overflowBacklog)
+	require.EqualValues(t, kB, h.afterOverflow(now+CalmTime, kB).overflowBacklog)
 }
 
 func TestBacklogFor(t *testing.T) {
-	for _, test := range []struct {
-		name                           string
-		cost, writes, unanswered, want int64
-	}{
-		{"equal writes", 8 * kB, 10, 80 * kB, 80 * kB},
-		{"a large write among small ones", 1000 * kB, 10, 80 * kB, 80 * kB},
-		{"a small write among large ones", kB, 2, 2000 * kB, 8 * kB},
-		{"many small writes beside a large one", kB, 100, 1100 * kB, 400 * kB},
-		{"a small write that would time out", kB, 4, 4000 * kB, 4000 * kB},
+	require.EqualValues(t, 80*kB, backlogFor(8*kB, 80*kB, 10), "writes of one size")
+	require.EqualValues(t, 8*kB, backlogFor(kB, 2000*kB, 2), "a small write beside large ones")
+	require.EqualValues(t, 2*kB, backlogFor(1000*kB, 2*kB, 2), "a large write beside small ones")
+}
+
+func TestWindow(t *testing.T) {
+	buffer := Buffer{Bytes: 1000 * kB, Coordinators: 5}
+	for name, test := range map[string]struct{ own, foreign, want float64 }{
+		"at first":       {0, 0, 170 * kB},
+		"the only load":  {1e9, 0, 850 * kB},
+		"one of two":     {1e9, 1e9, 425 * kB},
+		"beside a large": {kB, 1e9, 170 * kB},
 	} {
-		require.Equal(t, test.want, readingOf(owes(test.unanswered)).backlogFor(test.cost, test.writes, 3*time.Second), test.name)
+		require.InDelta(t, test.want, buffer.window(test.own, test.foreign), 1, name)
 	}
 }
 
-func TestQueueLimitBesideStandbys(t *testing.T) {
-	shared := Buffer{Bytes: buffer.Bytes, Coordinators: 30, Standbys: 27}
-	for _, test := range []struct {
-		name string
-		sync time.Duration
-		want float64
+func TestFindObstacles(t *testing.T) {
+	free := ownerState{}
+	full := ownerState{isFull: true}
+	distantFree := ownerState{isDistant: true}
+	distantFull := ownerState{isDistant: true, isFull: true}
+	distantClosed := ownerState{isDistant: true, isClosed: true}
+	for name, test := range map[string]struct {
+		owners []ownerState
+		want   []int
 	}{
-		{"a queue gets only its own share", ms, 10 * kB},
-		{"writes that only await their sync get more", 20 * ms, 60 * kB},
-		{"but no more than without standbys", time.Second, 100 * kB},
+		"all have space":             {[]ownerState{free, free, free}, nil},
+		"one is full":                {[]ownerState{free, full, free}, []int{1}},
+		"writes are on their way":    {[]ownerState{free, distantFull, distantFull}, nil},
+		"no owner is nearby":         {[]ownerState{distantFull, distantFull}, nil},
+		"one of two nearby is full":  {[]ownerState{full, free, distantFull}, []int{0}},
+		"the nearby one is sick":     {[]ownerState{full, distantFree, distantFree}, []int{0}},
+		"all are saturated":          {[]ownerState{full, distantFull, distantFull}, []int{0, 1, 2}},
+		"a distant one has failures": {[]ownerState{free, distantClosed, distantFull}, []int{1}},
 	} {
-		require.InDelta(t, test.want, readingOf(overflowed(0), syncs(test.sync)).queueLimit(shared), 1, test.name)
+		require.Equal(t, test.want, findObstacles(test.owners), name)
 	}
 }
