@@ -12,7 +12,7 @@ const (
 	maxLimitTime = 30 * time.Second
 	// minFailures keeps the first few writes to an idle owner from setting a limit.
 	minFailures = 5
-	// minFailingTime keeps one burst from setting a limit, since its failures are over at once.
+	// minFailingTime is how long a series of failures must last, and the pause that ends it. Bursts thus set no limit.
 	minFailingTime = 250 * time.Millisecond
 	// minBacklog is what an owner may have unanswered under any limit, so that its rate can recover from zero.
 	minBacklog = 64 << 10
@@ -59,7 +59,7 @@ type Failure struct {
 // afterFailure returns the history after a further failure. storedAt is when the owner last stored a write, and unanswered is
 // the cost of the writes that are still under way to it.
 func (h history) afterFailure(now time.Duration, f Failure, storedAt time.Duration, unanswered int64) history {
-	if age(now, h.failedAt) >= CalmTime {
+	if age(now, h.failedAt) >= minFailingTime {
 		h.failingSince = now
 	}
 	h.failedAt = now

@@ -32,7 +32,7 @@ func TestWhichFailureSetsALimit(t *testing.T) {
 		"most succeed":              {func(h *history) { h.storedCost = 52 * kB }, timeout, now - ms, false},
 		"one large batch":           {func(h *history) { h.failures = 0 }, timeout, now - ms, false},
 		"one burst":                 {func(h *history) { h.failingSince = now - 10*ms }, overflow, now - ms, false},
-		"first after a calm":        {func(h *history) { h.failedAt = now - CalmTime }, overflow, now - ms, false},
+		"the next burst":            {func(h *history) { h.failedAt = now - 300*ms }, overflow, now - ms, false},
 		"stored until it was late":  {nil, timeout, now - 700*ms, true},
 		"hung or cut off":           {nil, timeout, now - 1300*ms, false},
 		"never heard of":            {nil, timeout, 0, false},

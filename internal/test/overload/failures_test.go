@@ -144,3 +144,14 @@ func TestStallBesideIdleProxiesLeavesNoLastingLimit(t *testing.T) {
 		require.Equal(c.T, refusedAtFirst, refusedWrites(c))
 	})
 }
+
+// Each burst is three times as large as a WAL buffer, which is empty again before the next.
+func TestRepeatedBurstsSetNoLimit(t *testing.T) {
+	setup{speed: equalVolumes(1e9)}.run(t, 1, func(c *kvtest.Cluster) {
+		for range 8 {
+			overflowOnce(c)
+			time.Sleep(600 * time.Millisecond)
+		}
+		require.Zero(c.T, refusedWrites(c))
+	})
+}
