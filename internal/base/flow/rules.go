@@ -19,7 +19,7 @@ const (
 	// timeLeftDivisor limits a queue to a part of a write's time. The rest is left for stalls, and for a second round trip.
 	timeLeftDivisor = 4
 	// overflowDivisor leaves most of a buffer for the slowest owner, which also gets the writes that the others can take.
-	overflowDivisor = 8
+	overflowDivisor = 12
 	// relaxTime is the time in which the limit after an overflow doubles.
 	relaxTime = 4 * time.Second
 	// maxCostRatio is how many times a write's own cost each write under way counts against it, at most.

@@ -85,8 +85,8 @@ func TestLimit(t *testing.T) {
 		"calm":                   {func(h *history) { h.limitedAt = now - CalmTime }, time.Second, unlimited},
 		"still reached":          {reached(10 * time.Second), time.Second, 250 * kB},
 		"only reached, for long": {reached(maxLimitTime), time.Second, unlimited},
-		"overflow":               {overflowed(0, 1600*kB), 10 * time.Second, 200 * kB},
-		"earlier overflow":       {overflowed(relaxTime, 1600*kB), 10 * time.Second, 400 * kB},
+		"overflow":               {overflowed(0, 2400*kB), 10 * time.Second, 200 * kB},
+		"earlier overflow":       {overflowed(relaxTime, 2400*kB), 10 * time.Second, 400 * kB},
 		"overflow by others":     {overflowed(0, kB), 10 * time.Second, minBacklog},
 	} {
 		h := limited
