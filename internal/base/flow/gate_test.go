@@ -37,7 +37,7 @@ func TestGateKeepsTheOrderOfEachOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate()
 		busy := new(Owner)
-		busy.Bulk.RecordStored(g.Now(), kB)
+		busy.Bulk.RecordStored(g.Now(), ms, kB)
 		first := newBatch(500*kB, 0, busy)
 		require.Zero(t, enter(t.Context(), g, first, time.Minute))
 		go enter(t.Context(), g, newBatch(500*kB, 0, busy), time.Minute)
@@ -53,7 +53,7 @@ func TestGateWaitsForNoSpareOwner(t *testing.T) {
 		g := newGate()
 		slow := new(Owner)
 		for range 5 {
-			slow.Bulk.RecordStored(g.Now(), kB)
+			slow.Bulk.RecordStored(g.Now(), ms, kB)
 			require.Zero(t, enter(t.Context(), g, newBatch(500*kB, 1, slow, new(Owner)), time.Minute))
 		}
 	})
@@ -63,12 +63,12 @@ func TestBatchesPassALongQueueForAnOwnerThatBeginsToHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate()
 		hung := new(Owner)
-		hung.Bulk.RecordStored(g.Now(), kB)
+		hung.Bulk.RecordStored(g.Now(), ms, kB)
 		for range 3 * maxChecked {
 			go enter(t.Context(), g, newBatch(500*kB, 0, hung), time.Minute)
 		}
 		synctest.Wait()
-		require.Equal(t, CalmTime+MinDistance, enter(t.Context(), g, newBatch(kB, 1, hung, new(Owner)), time.Minute))
+		require.Equal(t, 1250*ms, enter(t.Context(), g, newBatch(kB, 1, hung, new(Owner)), 10*time.Second))
 		require.Zero(t, enter(t.Context(), g, newBatch(kB, 1, hung, new(Owner)), time.Minute))
 	})
 }

@@ -4,6 +4,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"example.com/kvstore/internal/base/pace"
 )
 
 const (
@@ -29,6 +31,7 @@ type Meter struct {
 	storedCost atomic.Int64
 	// storedAt is the time of the last acknowledgement, to within decayInterval.
 	storedAt atomic.Int64
+	fastest  pace.RecentMinimum
 
 	mu struct {
 		sync.Mutex
@@ -46,7 +49,7 @@ func (m *Meter) Charge(writes int, cost int64) {
 func (m *Meter) Discharge(writes int, cost int64) { m.Charge(-writes, -cost) }
 
 // RecordStored records that the owner has acknowledged a message. Only this ages the counts, so an owner that stalls keeps its rate.
-func (m *Meter) RecordStored(now time.Duration, cost int64) {
+func (m *Meter) RecordStored(now, took time.Duration, cost int64) {
 	last := m.storedAt.Load()
 	if elapsed := now - time.Duration(last); elapsed >= decayInterval && m.storedAt.CompareAndSwap(last, int64(now)) {
 		kept := decayAfter(elapsed, averagingTime)
@@ -57,6 +60,7 @@ func (m *Meter) RecordStored(now time.Duration, cost int64) {
 		})
 	}
 	m.storedCost.Add(cost)
+	m.fastest.Record(now, maxLimitTime, took)
 }
 
 // RecordFailure records a failure, and reports whether the owner has a limit.
@@ -87,6 +91,7 @@ func (m *Meter) update(change func(*history)) history {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.mu.storedCost += float64(m.storedCost.Swap(0))
+	m.mu.fastest = m.fastest.Lowest()
 	change(&m.mu.history)
 	return m.mu.history
 }

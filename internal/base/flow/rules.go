@@ -12,7 +12,7 @@ const (
 	maxLimitTime = 30 * time.Second
 	// minFailures keeps the first few writes to an idle owner from setting a limit.
 	minFailures = 5
-	// minFailingTime is how long a series of failures must last, and the pause that ends it. Bursts thus set no limit.
+	// minFailingTime is how long a series of failures must last, and the pause that ends one of overflows. Bursts thus set no limit.
 	minFailingTime = 250 * time.Millisecond
 	// minBacklog is what an owner may have unanswered under any limit, so that its rate can recover from zero.
 	minBacklog = 64 << 10
@@ -32,6 +32,8 @@ const (
 type history struct {
 	// storedCost and failedCost sum the cost of recent messages, and failures counts the latter. All three decay.
 	storedCost, failedCost, failures float64
+	// fastest is the latency of a write that meets no queue. It only ever raises a limit.
+	fastest time.Duration
 	// failingSince and failedAt are the start and the end of the latest series of failures.
 	failingSince, failedAt time.Duration
 	// limitedAt is when most writes last failed, and reachedAt is when the limit last held a write back.
@@ -59,15 +61,17 @@ type Failure struct {
 // afterFailure returns the history after a further failure. storedAt is when the owner last stored a write, and unanswered is
 // the cost of the writes that are still under way to it.
 func (h history) afterFailure(now time.Duration, f Failure, storedAt time.Duration, unanswered int64) history {
-	if age(now, h.failedAt) >= minFailingTime {
+	pauseBetweenSeries := CalmTime
+	if f.Waited == Forever {
+		pauseBetweenSeries = minFailingTime
+		h = h.afterOverflow(now, unanswered)
+	}
+	if age(now, h.failedAt) >= pauseBetweenSeries {
 		h.failingSince = now
 	}
 	h.failedAt = now
 	h.failures++
 	h.failedCost += float64(f.Cost)
-	if f.Waited == Forever {
-		h = h.afterOverflow(now, unanswered)
-	}
 	mostFail := h.failedCost > h.storedCost && h.failures >= minFailures && now-h.failingSince >= minFailingTime
 	// An owner that neither stores nor refuses writes is hung or unreachable, and a limit would not help it. However, the late
 	// answers of other members never arrive, so this node's own replica stands for them.
@@ -102,7 +106,9 @@ func (h history) limit(now, timeLeft time.Duration) float64 {
 	if !h.isLimited(now) || timeLeft/2 > h.longestWait {
 		return math.Inf(1)
 	}
-	storedInTime := h.storedCost * float64(timeLeft/timeLeftDivisor) / float64(averagingTime)
+	// A write takes time even without a queue. A limit that ignored this would lower the rate, and so lower itself.
+	queued := timeLeft / timeLeftDivisor
+	storedInTime := h.storedCost * float64(queued+min(h.fastest, queued)) / float64(averagingTime)
 	return min(max(storedInTime, minBacklog), h.limitAfterOverflow(now))
 }
 

@@ -81,6 +81,8 @@ func TestLimit(t *testing.T) {
 		"a quarter of the time":  {nil, time.Second, 250 * kB},
 		"twice as patient":       {nil, 2 * time.Second, 500 * kB},
 		"much more patient":      {nil, 3 * time.Second, unlimited},
+		"slow syncs":             {func(h *history) { h.fastest = 100 * ms }, time.Second, 350 * kB},
+		"a standing queue":       {func(h *history) { h.fastest = 900 * ms }, time.Second, 500 * kB},
 		"no rate":                {func(h *history) { h.storedCost = 0 }, time.Second, minBacklog},
 		"calm":                   {func(h *history) { h.limitedAt = now - CalmTime }, time.Second, unlimited},
 		"still reached":          {reached(10 * time.Second), time.Second, 250 * kB},

@@ -155,3 +155,22 @@ func TestRepeatedBurstsSetNoLimit(t *testing.T) {
 		require.Zero(c.T, refusedWrites(c))
 	})
 }
+
+// A put takes over a quarter of its timeout even without a queue.
+func TestLimitEndsSoonAfterSlowSyncsHavePassed(t *testing.T) {
+	setup{speed: equalVolumes(1e9), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		var refusedAtFirst int
+		slowAllDisks(c, 100*time.Millisecond)
+		steadyPuts(c, 500*time.Millisecond, func() {
+			time.Sleep(time.Second)
+			slowAllDisks(c, 450*time.Millisecond)
+			time.Sleep(3 * time.Second)
+			slowAllDisks(c, 100*time.Millisecond)
+			time.Sleep(8 * time.Second)
+			refusedAtFirst = refusedWrites(c)
+			time.Sleep(2 * time.Second)
+		})
+		require.Positive(c.T, refusedAtFirst)
+		require.Equal(c.T, refusedAtFirst, refusedWrites(c))
+	})
+}

@@ -131,7 +131,7 @@ func TestLoadFailsNoCallerAtAnyLevel(t *testing.T) {
 			test.run(t, 1, func(c *kvtest.Cluster) {
 				var r loadResult
 				atQuorum := beside(20*time.Millisecond, smallPut(c, kvstore.Quorum), func() {
-					r = load{workers: 12, batches: 100, keysPerBatch: 16, coordinators: 1, level: test.level}.run(c)
+					r = load{workers: 20, batches: 100, keysPerBatch: 16, coordinators: 1, level: test.level}.run(c)
 				})
 				c.T.Log(r)
 				require.NoError(c.T, r.batches.firstFailure())
@@ -139,4 +139,17 @@ func TestLoadFailsNoCallerAtAnyLevel(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The nodes' first writes wait for a sync of their clocks, so each node learns late of the others' batches.
+func TestBurstThroughAllNodesOverflowsNoBuffer(t *testing.T) {
+	configure := func(_ int, o *kvstore.Options) { o.MaxRequest = 10 * time.Second }
+	setup{speed: equalVolumes(1e9), configure: configure}.run(t, 1, func(c *kvtest.Cluster) {
+		slowAllDisks(c, 30*time.Millisecond)
+		var batches tally
+		together(60, func(i int) {
+			batches.measure(func() error { return applyWithin(10*time.Second, node(c, i), fmt.Sprint(i), 8, kvstore.Quorum) })
+		})
+		require.NoError(c.T, batches.firstFailure())
+	})
 }
