@@ -3,6 +3,7 @@
 package integration_test
 
 import (
+	"context"
 	"sync"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/ring"
 )
 
 func stepAllClocks(c *kvtest.Cluster, offset time.Duration) {
@@ -60,6 +62,27 @@ func TestSimOnlyDoubtfulValuesWaitForTheClocks(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSimPageThatAwaitsTheClocksInVainIsNotSkipped(t *testing.T) {
+	const oneWay = 20 * time.Millisecond
+	o := &kvtest.Options{Distance: func(int, int) time.Duration { return oneWay }}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		time.Sleep(5 * time.Second)
+		put(t, db(c, 0), "key", "value", kvstore.TTL(time.Minute), kvstore.All)
+		// The clock steps while the page is on its way. The time suffices for the page, but not to compare the clocks.
+		time.AfterFunc(oneWay*3/2, func() { c.Skew(0, time.Hour) })
+		brief, cancel := context.WithTimeout(ctx, 3*oneWay)
+		defer cancel()
+		var next uint64
+		var failure error
+		for page, err := range db(c, 0).Pages(brief, 0) {
+			next = page.Next
+			failure = err
+		}
+		require.ErrorContains(t, failure, "clock has stepped")
+		require.LessOrEqual(t, next, ring.Token("key"))
+	})
 }
 
 func TestSimTTLCountsFromAStepOfAllClocks(t *testing.T) {
