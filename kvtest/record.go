@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"strings"
 	"time"
 
 	"example.com/kvstore"
@@ -254,6 +255,7 @@ func (r callRecorder) addToHistory(op pendingOp, err error) {
 	if op.nested || op.Key == "" || errors.Is(err, kvstore.ErrKeyTooLarge) {
 		return
 	}
+	op.Key = strings.Clone(op.Key) // The caller may reuse the key's memory.
 	r.c.history.Lock()
 	defer r.c.history.Unlock()
 	r.c.history.ops = append(r.c.history.ops, op.Op)
