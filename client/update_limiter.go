@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -68,8 +69,8 @@ func (l *updateLimiter) addKeySemaphoreUser(key string) *perKeySemaphore {
 	k := l.keys[key]
 	if k == nil {
 		k = l.unused.Get().(*perKeySemaphore)
-		k.key = key
-		l.keys[key] = k
+		k.key = strings.Clone(key) // The semaphore may outlive its first user.
+		l.keys[k.key] = k
 	}
 	k.users++
 	return k

@@ -3,6 +3,7 @@ package client
 import (
 	"testing"
 	"time"
+	"unsafe"
 
 	"github.com/stretchr/testify/require"
 
@@ -26,5 +27,17 @@ func TestUpdateLimiterForgetsIdleKeys(t *testing.T) {
 	for _, k := range held {
 		l.release(k)
 	}
+	require.Empty(t, l.keys)
+}
+
+func TestUpdateLimiterKeepsNoCallersKey(t *testing.T) {
+	l := newUpdateLimiter()
+	buffer := []byte("key")
+	first := l.addKeySemaphoreUser(unsafe.String(&buffer[0], len(buffer)))
+	second := l.addKeySemaphoreUser("key")
+	l.removeKeySemaphoreUser(first)
+	clear(buffer)
+	require.Contains(t, l.keys, "key")
+	l.removeKeySemaphoreUser(second)
 	require.Empty(t, l.keys)
 }
