@@ -10,6 +10,7 @@ import (
 	"math"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -112,7 +113,7 @@ func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group 
 	m := newMirror[T]()
 	life, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	m.stop = stop
-	go m.watchLoop(life, New(kv, codec), group)
+	go m.watchLoop(life, New(kv, codec), kvstore.Group(strings.Clone(string(group))))
 	select {
 	case <-m.loaded:
 		return m, nil
