@@ -3,6 +3,7 @@ package keylock
 import (
 	"context"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -28,6 +29,7 @@ type UpdateRetryQueues struct {
 // A nodeQueue lists the nodes that are waiting to update one key. Each node appears at most once, so the cluster
 // size limits the length. A nodeQueue is never empty.
 type nodeQueue struct {
+	key   string // a copy, because the queue outlives the call that created it
 	nodes []*queuedNode
 	// timeout removes the first node from the queue if its retry does not arrive in time.
 	timeout *time.Timer
@@ -67,11 +69,11 @@ func (p *UpdateRetryQueues) ReserveTurn(key, node string) {
 		if p.mu.queues == nil {
 			p.mu.queues = map[string]*nodeQueue{}
 		}
-		l = &nodeQueue{}
-		p.mu.queues[key] = l
+		l = &nodeQueue{key: strings.Clone(key)}
+		p.mu.queues[l.key] = l
 	}
 	if l.findOrAppend(node) == 0 {
-		p.startTurnLocked(key, l)
+		p.startTurnLocked(l)
 	}
 }
 
@@ -81,27 +83,27 @@ func (p *UpdateRetryQueues) Leave(key, node string) {
 	defer p.mu.Unlock()
 	if l := p.mu.queues[key]; l != nil {
 		if i := l.indexOf(node); i >= 0 {
-			p.removeLocked(key, l, i)
+			p.removeLocked(l, i)
 		}
 	}
 }
 
-func (p *UpdateRetryQueues) removeLocked(key string, l *nodeQueue, i int) {
+func (p *UpdateRetryQueues) removeLocked(l *nodeQueue, i int) {
 	// Wake any other Updates from the same node, which share this entry.
 	l.nodes[i].admit()
 	l.nodes = slices.Delete(l.nodes, i, i+1)
 	switch {
 	case i > 0:
 	case len(l.nodes) > 0:
-		p.startTurnLocked(key, l)
+		p.startTurnLocked(l)
 	default:
 		l.timeout.Stop()
-		delete(p.mu.queues, key)
+		delete(p.mu.queues, l.key)
 	}
 }
 
 // startTurnLocked starts the turn of the first node in the queue. The turn lasts for turnDuration.
-func (p *UpdateRetryQueues) startTurnLocked(key string, l *nodeQueue) {
+func (p *UpdateRetryQueues) startTurnLocked(l *nodeQueue) {
 	first := l.nodes[0]
 	first.admit()
 	if l.timeout != nil {
@@ -110,8 +112,8 @@ func (p *UpdateRetryQueues) startTurnLocked(key string, l *nodeQueue) {
 	l.timeout = time.AfterFunc(turnDuration, func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.mu.queues[key] == l && l.nodes[0] == first {
-			p.removeLocked(key, l, 0)
+		if p.mu.queues[l.key] == l && l.nodes[0] == first {
+			p.removeLocked(l, 0)
 		}
 	})
 }
