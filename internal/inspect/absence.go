@@ -9,6 +9,9 @@ import (
 	"example.com/kvstore/internal/cluster"
 )
 
+// reconnectTime is how long the members may take to reach one that has restarted.
+const reconnectTime = 15 * time.Second
+
 const (
 	// minPause is how late a status check must be to show that the process was paused.
 	minPause = 2 * time.Second

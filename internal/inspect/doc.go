@@ -16,7 +16,6 @@
 //	faults that keep returning                              flapping.go
 //	a lasting share of slow calls                           slowcalls.go
 //	a zone with a majority of the replicas                  zones.go
-//	the problems that an announced stop explains            stops.go
 //	passing a member's own problems to the others           relay.go
 //	logging when problems begin and end                     problemlog.go
 //	the risks of a membership change                        risks.go

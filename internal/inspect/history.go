@@ -38,10 +38,8 @@ type memberHistory struct {
 	bootSeen time.Time // when this node first saw that process
 	// missedChecks counts the consecutive checks at which the member was unreachable.
 	missedChecks int
-	// stopsAsPlanned is set once the process has announced its stop. stopSeen is when that was last seen, and outlasts
-	// the restart.
+	// stopsAsPlanned is set once the process has announced its stop.
 	stopsAsPlanned bool
-	stopSeen       time.Time
 	// isExcused is set if this node reached nobody else either during the member's absence.
 	isExcused bool
 	// distance is the shortest round trip so far at the address addr.
@@ -68,7 +66,7 @@ func (m *memberHistory) observe(now time.Time, s sighting) (ended fault) {
 			m.missedChecks = minMissedChecks
 		}
 		if s.hasAnnouncedStop {
-			m.noteStop(now)
+			m.stopsAsPlanned = true
 		}
 		return noFault
 	}
@@ -96,11 +94,6 @@ func (m *memberHistory) observe(now time.Time, s sighting) (ended fault) {
 	m.missedChecks = 0
 	m.isExcused = false
 	return ended
-}
-
-func (m *memberHistory) noteStop(now time.Time) {
-	m.stopsAsPlanned = true
-	m.stopSeen = now
 }
 
 func (m *memberHistory) noteRoundTrip(n *cluster.Node) {
@@ -226,5 +219,19 @@ func (in *Inspector) noteClosing(v *cluster.View, memberID string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	// Observe the member first, so that the notice is not taken for that of an earlier process.
-	h.observeMemberLocked(run.Now(), v, i, in.store.Self.ID, false).noteStop(run.Now())
+	m := h.observeMemberLocked(run.Now(), v, i, in.store.Self.ID, false)
+	m.stopsAsPlanned = true
 }
+
+// HasRestartedWithin reports whether this node has seen the member's process for less than d.
+func (in *Inspector) HasRestartedWithin(n *cluster.Node, d time.Duration) bool {
+	if n.Local() {
+		return run.Since(in.started) < d
+	}
+	m := in.history.member(n.ID)
+	boot := n.Peer.Remote().Boot
+	return (boot != 0 && boot != m.boot) || run.Since(m.bootSeen) < d
+}
+
+// Uptime returns how long this node has been running.
+func (in *Inspector) Uptime() time.Duration { return run.Since(in.started) }

@@ -29,10 +29,15 @@ type healthyScenario struct {
 	run     func(*kvtest.Cluster)
 	// killsMembers permits warnings about members that are down.
 	killsMembers bool
+	// stopsMembers permits the warnings in stopConditions.
+	stopsMembers bool
 }
 
 // trendConditions are judged from a trend or a set-up, so that a healthy cluster could be mistaken for having them.
 var trendConditions = []string{"certificate", "flapping", "zones", "calls-slow", "members-differ"}
+
+// stopConditions follow from a member that stops as planned.
+var stopConditions = []string{"member-down", "membership", "change-blocked", "links"}
 
 func inThreeZones(i int, o *kvstore.Options) {
 	recommendedSetUp(i, o)
@@ -66,17 +71,18 @@ func healthyScenarios() map[string]healthyScenario {
 		}
 	}
 	return map[string]healthyScenario{
-		"rolling deploy": {options: kvtest.Options{Configure: inThreeZones}, every: 250 * time.Millisecond, run: deployInPlace},
+		"rolling deploy": {options: kvtest.Options{Configure: inThreeZones}, every: 250 * time.Millisecond,
+			run: deployInPlace, stopsMembers: true},
 		"rolling deploy with a standby": {options: kvtest.Options{Nodes: 4, Configure: inThreeZones}, every: 250 * time.Millisecond,
-			run: deployInPlace},
-		"rolling deploy with an archive": {every: 250 * time.Millisecond, run: deployInPlace,
+			run: deployInPlace, stopsMembers: true},
+		"rolling deploy with an archive": {every: 250 * time.Millisecond, run: deployInPlace, stopsMembers: true,
 			options: kvtest.Options{Configure: func(i int, o *kvstore.Options) {
 				inThreeZones(i, o)
 				o.Archive = &kvstore.Archive{Bucket: bucket, Unencrypted: true}
 			}}},
-		"rolling deploy without Owners": {every: 250 * time.Millisecond, run: deployInPlace},
+		"rolling deploy without Owners": {every: 250 * time.Millisecond, run: deployInPlace, stopsMembers: true},
 		"rolling deploy without volumes": {options: kvtest.Options{Nodes: 3, Spares: 3, Configure: withoutVolumes},
-			every: 250 * time.Millisecond, run: deployNewInstances},
+			every: 250 * time.Millisecond, run: deployNewInstances, stopsMembers: true},
 		"three distant data centres": {every: 30 * time.Second, run: callAtAllLevels,
 			options: kvtest.Options{Nodes: 9, Distance: betweenRegions(3), Configure: func(i int, o *kvstore.Options) {
 				o.DataCenter = fmt.Sprint("centre", i/3)
@@ -89,7 +95,8 @@ func healthyScenarios() map[string]healthyScenario {
 		"import": {every: 10 * time.Second, run: importInBatches,
 			options: kvtest.Options{MinSync: 2 * time.Millisecond, MaxSync: 20 * time.Millisecond, Configure: inThreeZones}},
 		"slow functions and a hot key": {every: 10 * time.Second, run: updateSlowly},
-		"autoscaling":                  {options: kvtest.Options{Nodes: 6, Configure: withoutVolumes}, every: 2 * time.Second, run: scaleUpAndDown},
+		"autoscaling": {options: kvtest.Options{Nodes: 6, Configure: withoutVolumes}, every: 2 * time.Second,
+			run: scaleUpAndDown, stopsMembers: true},
 		"certificates that live a day": {every: 10 * time.Minute,
 			run: func(*kvtest.Cluster) { time.Sleep(effort.ChooseByLevel(time.Hour, 25*time.Hour, 73*time.Hour)) },
 			options: kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) {
@@ -141,7 +148,8 @@ func readyStatuses(c *kvtest.Cluster) (all []kvstore.Status) {
 func (s healthyScenario) check(t testing.TB, status kvstore.Status) (hasWarning bool) {
 	for _, p := range status.Problems {
 		isWarning := p.Level >= slog.LevelWarn
-		if slices.Contains(trendConditions, p.Condition) || (isWarning && !s.killsMembers) {
+		isExpected := s.killsMembers || (s.stopsMembers && slices.Contains(stopConditions, p.Condition))
+		if slices.Contains(trendConditions, p.Condition) || (isWarning && !isExpected) {
 			t.Errorf("%s raises a false alarm: %+v", status.NodeID, p)
 		}
 		hasWarning = hasWarning || isWarning

@@ -107,29 +107,18 @@ func TestSimSlowCallsNameTheirLink(t *testing.T) {
 	})
 }
 
-func TestSimAnnouncedStopIsAWarningOnlyIfItLastsOrCostsTheQuorum(t *testing.T) {
+func TestSimAnnouncedStopIsAWarning(t *testing.T) {
 	sim.RunWhenReady(t, &kvtest.Options{Configure: recommendedSetUp}, func(t *testing.T, c *kvtest.Cluster) {
 		c.Settle()
-		level := func() slog.Level { return problemsNamed(c, 0, "member-down")[0].Level }
 		require.NoError(t, c.Node(2).DB().Shutdown(ctx))
 		c.Stop(2)
-		time.Sleep(time.Minute)
+		for range 20 {
+			require.Equal(t, slog.LevelWarn, problemsNamed(c, 0, "member-down")[0].Level)
+			time.Sleep(5 * time.Second)
+		}
 		s := statusOf(c)
-		require.Equal(t, slog.LevelInfo, s.Problems[0].Level)
 		require.True(t, s.Problems[0].Alerts)
 		require.Contains(t, s.String(), "\nadvice: n2 does not answer, and there is no standby")
-
-		c.Stop(1)
-		require.Equal(t, slog.LevelWarn, level())
-		c.Restart(1)
-		time.Sleep(40 * time.Second)
-		require.Equal(t, slog.LevelWarn, level())
-
-		c.Restart(2)
-		c.Settle()
-		time.Sleep(5 * time.Second)
-		c.Crash(2)
-		require.Equal(t, slog.LevelWarn, level())
 	})
 }
 

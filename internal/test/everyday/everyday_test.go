@@ -98,8 +98,8 @@ func (w *world) runTrafficBeside(work func()) {
 // A statusCount counts the statuses of a healthy cluster, and those with a warning, which fail the test.
 type statusCount struct{ all, warned int }
 
-// add checks the status of each node that is ready.
-func (s *statusCount) add(c *kvtest.Cluster) {
+// add checks the status of each node that is ready. It ignores the expected conditions.
+func (s *statusCount) add(c *kvtest.Cluster, expected ...string) {
 	for _, n := range c.Running() {
 		db := n.DB()
 		if db == nil {
@@ -112,7 +112,7 @@ func (s *statusCount) add(c *kvtest.Cluster) {
 		s.all++
 		// A hiccup of the simulated volumes makes a disk slow for a moment, which the status rightly reports.
 		isAlarm := func(p kvstore.Problem) bool {
-			return p.Condition != "slow-disk" && (p.Level >= slog.LevelWarn || p.Tolerable)
+			return p.Condition != "slow-disk" && !slices.Contains(expected, p.Condition) && (p.Level >= slog.LevelWarn || p.Tolerable)
 		}
 		if slices.ContainsFunc(status.Problems, isAlarm) {
 			s.warned++
@@ -121,7 +121,7 @@ func (s *statusCount) add(c *kvtest.Cluster) {
 	}
 }
 
-// during checks the statuses while work runs.
+// during checks the statuses while work runs. A member that work stops is rightly a warning.
 func (s *statusCount) during(c *kvtest.Cluster, work func()) {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
@@ -129,7 +129,7 @@ func (s *statusCount) during(c *kvtest.Cluster, work func()) {
 	defer isDone.Store(true)
 	watcher.Go(func() {
 		for ; !isDone.Load(); time.Sleep(probeInterval) {
-			s.add(c)
+			s.add(c, "member-down", "membership", "change-blocked", "links")
 		}
 	})
 	work()
