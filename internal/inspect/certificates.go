@@ -16,10 +16,13 @@ import (
 
 const (
 	// A certificate that lives for longLifetime or more is listed for its last longExpiryNotice. Any other is listed for
-	// the last tenth of its lifetime. The usual tools renew it earlier, so even one that lives for a day raises no alarm.
+	// the last tenth of its lifetime.
 	longLifetime       = 60 * 24 * time.Hour
 	longExpiryNotice   = 14 * 24 * time.Hour
 	lifetimesPerNotice = 10
+	// A listed certificate is a warning only for the last twentieth of its lifetime. Until then its renewal may be on
+	// schedule, since Vault Agent waits for up to 92 % of the lifetime.
+	lifetimesPerWarning = 20
 
 	// certificateCheckInterval is long because a check calls the user's TLS callbacks. While a certificate is listed, the
 	// shorter certificateRecheckInterval applies, so that its renewal shows promptly.
@@ -51,6 +54,7 @@ func (in *Inspector) checkCertificates(config *tls.Config, host string) time.Dur
 		// A callback has failed, which says nothing about the last result.
 		return certificateCheckInterval
 	}
+	inUse = slices.DeleteFunc(inUse, lacksExpiry)
 	problem, found := expiryProblem(inUse, now)
 	if found {
 		in.certificateProblem.Store(&problem)
@@ -86,6 +90,9 @@ func (in *Inspector) CertificateProblems() []condition.Condition {
 	return nil
 }
 
+// lacksExpiry reports whether the certificate was made without a date of expiry. It works only where it is pinned.
+func lacksExpiry(c *x509.Certificate) bool { return c.NotAfter.Unix() <= 0 }
+
 // noticeBegins returns the time from which the certificate's expiry is a problem.
 func noticeBegins(c *x509.Certificate) time.Time {
 	if lifetime := c.NotAfter.Sub(c.NotBefore); lifetime < longLifetime {
@@ -94,13 +101,23 @@ func noticeBegins(c *x509.Certificate) time.Time {
 	return c.NotAfter.Add(-longExpiryNotice)
 }
 
+// isRenewalOverdue reports whether the usual tools would have renewed a listed certificate by now.
+func isRenewalOverdue(c *x509.Certificate, now time.Time) bool {
+	return now.After(c.NotAfter) || c.NotAfter.Sub(now) <= c.NotAfter.Sub(c.NotBefore)/lifetimesPerWarning
+}
+
 // expiryProblem returns the problem with the certificate that expires first, among those that are due for renewal.
+// It prefers those whose renewal is overdue.
 func expiryProblem(inUse []*x509.Certificate, now time.Time) (_ condition.Condition, found bool) {
 	due := slices.DeleteFunc(slices.Clone(inUse), func(c *x509.Certificate) bool { return now.Before(noticeBegins(c)) })
 	if len(due) == 0 {
 		return condition.Condition{}, false
 	}
+	overdue := slices.DeleteFunc(slices.Clone(due), func(c *x509.Certificate) bool { return !isRenewalOverdue(c, now) })
 	first := firstToExpire(due)
+	if len(overdue) > 0 {
+		first = firstToExpire(overdue)
+	}
 	kind := "certificate"
 	if first.IsCA {
 		kind = "CA certificate"
@@ -118,6 +135,9 @@ func expiryProblem(inUse []*x509.Certificate, now time.Time) (_ condition.Condit
 		"because an expired certificate allows no new connection", kind, first.Subject, verb, when)
 	c := condition.NewWarning("certificate", "a certificate of this node needs renewal", "the certificates of this node are renewed", advice)
 	c.Summary = summary
+	if len(overdue) == 0 {
+		return c.WithLevel(slog.LevelInfo).WithUrgency(condition.Listed), true
+	}
 	return c.WithLevel(level), true
 }
 

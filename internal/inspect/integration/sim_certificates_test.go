@@ -95,7 +95,22 @@ func TestSimCertificatesInUse(t *testing.T) {
 			config.RootCAs.AddCert(issue("former root", nil, -year, day).Leaf)
 			return config
 		}},
-		"leaf": {func() *tls.Config { return staticCertificates(selfSigned(-77*day, 13*day)) }, `"CN=node" of this node expires`, slog.LevelWarn},
+		"pinned without dates": {config: func() *tls.Config {
+			public, private, _ := ed25519.GenerateKey(nil)
+			template := &x509.Certificate{SerialNumber: big.NewInt(1)}
+			der := must(x509.CreateCertificate(nil, template, template, public, private))
+			leaf := must(x509.ParseCertificate(der))
+			return staticCertificates(tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private, Leaf: leaf})
+		}},
+		"an hour, at 92 %": {func() *tls.Config { return staticCertificates(selfSigned(-3312*time.Second, 288*time.Second)) },
+			`"CN=node" of this node expires`, slog.LevelInfo},
+		"90 days, at 92 %": {func() *tls.Config { return staticCertificates(selfSigned(-83*day, 7*day)) },
+			`"CN=node" of this node expires`, slog.LevelInfo},
+		"overdue root beside a leaf on schedule": {func() *tls.Config {
+			root := issue("root", nil, -year, 12*day)
+			return &tls.Config{Certificates: []tls.Certificate{issue("node", &root, -80*day, 10*day)}, RootCAs: trusting(root)}
+		}, `"CN=root" of this node expires`, slog.LevelWarn},
+		"leaf": {func() *tls.Config { return staticCertificates(selfSigned(-86*day, 4*day)) }, `"CN=node" of this node expires`, slog.LevelWarn},
 		"a day, an hour left": {func() *tls.Config { return staticCertificates(selfSigned(-23*time.Hour, time.Hour)) },
 			`"CN=node" of this node expires`, slog.LevelWarn},
 		"expired leaf":         {func() *tls.Config { return staticCertificates(selfSigned(-year, -day)) }, `"CN=node" of this node expired`, slog.LevelError},
@@ -157,7 +172,7 @@ func TestSimCertificatesInUse(t *testing.T) {
 				require.Len(c.T, found, 1)
 				require.Contains(c.T, found[0].Advice, test.want)
 				require.Equal(c.T, test.level, found[0].Level)
-				require.True(c.T, found[0].Alerts)
+				require.Equal(c.T, test.level > slog.LevelInfo, found[0].Alerts)
 			})
 		})
 	}
