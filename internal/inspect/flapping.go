@@ -16,6 +16,8 @@ const (
 	// a little less than an hour, so that something which kills a member every half hour stays below the limit.
 	minRecurrences = 3
 	flappingWindow = 55 * time.Minute
+	// The problem ends once the fault has been absent for steadyTime. Its occurrences still count if it returns.
+	steadyTime = 10 * time.Minute
 	// A process that closes its node before it exits seems to stop on purpose, so such restarts have a higher limit, and
 	// must go on for minRestartSpan. A platform that backs off to one start in five minutes still reaches that limit.
 	minRestarts    = 10
@@ -128,7 +130,7 @@ func (l *faultLog) addOnsets(now time.Time, present []memberFault) {
 // problems returns a warning for each fault that keeps returning.
 func (l faultLog) problems(now time.Time, observerID string) (all []condition.Condition) {
 	for _, r := range l {
-		if !r.keepsReturning() {
+		if !r.keepsReturning() || now.Sub(r.lastSeen) >= steadyTime {
 			continue
 		}
 		text := faultTexts[r.fault]

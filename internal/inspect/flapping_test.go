@@ -50,10 +50,11 @@ func TestMinutesOfFlapping(t *testing.T) {
 		want      int
 	}{
 		"twice":           {func(m int) bool { return m == 1 || m == 3 }, 0},
-		"three times":     {func(m int) bool { return m == 1 || m == 3 || m == 5 }, 51},
+		"three times":     {func(m int) bool { return m == 1 || m == 3 || m == 5 }, 11},
 		"lasting":         {func(int) bool { return true }, 0},
 		"every half hour": {func(m int) bool { return m%30 == 0 }, 0},
-		"every 20":        {func(m int) bool { return m%20 == 0 && m < 60 }, 15},
+		"every 20":        {func(m int) bool { return m%20 == 0 && m < 60 }, 11},
+		"returning":       {func(m int) bool { return m == 1 || m == 3 || m == 5 || m == 30 }, 22},
 	} {
 		var log faultLog
 		listed := 0

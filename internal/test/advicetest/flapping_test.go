@@ -45,7 +45,7 @@ func (f recurringFault) row() row {
 			w.listen()
 			w.Equal("3 times", recurrences.FindString(w.said(f.says)))
 			if f.awaitsEnd {
-				w.idle(55 * time.Minute)
+				w.idle(10 * time.Minute)
 				w.False(w.lists("flapping"))
 			}
 		},
