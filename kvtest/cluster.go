@@ -54,7 +54,8 @@ type Cluster struct {
 // stacks and exits the process.
 //
 // The scenario runs in a synctest bubble. It must not wait for anything outside the bubble, including real
-// connections and contexts that are cancelled from outside.
+// connections and contexts that are cancelled from outside. Nor may it wait for a mutex whose holder sleeps or calls a
+// node. See "Stalls" in the package documentation.
 //
 // Inside the scenario, use c.T instead of t, because c.T belongs to the bubble, and take contexts from
 // c.T.Context. The reads, writes, scans and watches of a Node or Client also accept t.Context.

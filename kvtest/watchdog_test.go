@@ -3,6 +3,7 @@ package kvtest
 import (
 	"os"
 	"os/exec"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -34,5 +35,7 @@ func TestWatchdogEndsAStuckRun(t *testing.T) {
 		out, err := child.CombinedOutput()
 		require.Error(t, err, name)
 		require.Contains(t, string(out), "nothing happened for 100ms", name)
+		aboveStacks, _, _ := strings.Cut(string(out), "[running")
+		require.Regexp(t, "(?s)Mutex.*socket.*context", aboveStacks, name)
 	}
 }
