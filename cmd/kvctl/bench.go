@@ -34,7 +34,7 @@ by themselves if that fails.`,
 	f.IntVar(&b.callers, "callers", 64, "the number of concurrent calls")
 	f.Int64Var(&b.keys, "keys", 100_000, "the maximum number of keys to write")
 	f.Var(sizeFlag(&b.valueBytes), "value-bytes", "the size of a value (default 100)")
-	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
+	return withCluster(cmd, out, func(ctx context.Context, r *remote, _ []string) error {
 		if b.duration <= 0 || b.keys < 1 || b.callers < 1 || b.callers > maxCallers || b.valueBytes > maxValueBytes {
 			return usagef("use --duration and --keys above 0, 1 to %d --callers, and --value-bytes up to %d", maxCallers, maxValueBytes)
 		}

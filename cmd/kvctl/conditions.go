@@ -51,7 +51,7 @@ func touchCommand(out *output) *cobra.Command {
 	}
 	ttl := addTTLFlag(cmd, "let the value expire this long from now")
 	group := addGroupFlag(cmd)
-	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
+	return withCluster(cmd, out, func(ctx context.Context, r *remote, args []string) error {
 		if *ttl == 0 {
 			return usagef("give the new time to live as --ttl")
 		}

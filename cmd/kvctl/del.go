@@ -67,7 +67,7 @@ atomic, and is safe to repeat.`,
 		}
 		return selected.validate()
 	}
-	return withCluster(cmd, func(ctx context.Context, r *remote, keys []string) error {
+	return withCluster(cmd, out, func(ctx context.Context, r *remote, keys []string) error {
 		if len(keys) == 0 {
 			d := bulkDelete{remote: r, out: out, selected: selected, level: *level}
 			switch {

@@ -50,7 +50,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 		onlyForRedis := []string{"dry-run", "verify", "allow-evictions", "allow-stale-replica", "keys-from"}
 		return cmp.Or(checkTransferFlags(cmd, cmp.Or(args...), []string{"format"}, onlyForRedis), verify.validate())
 	}
-	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
+	return withCluster(cmd, out, func(ctx context.Context, r *remote, args []string) error {
 		if err := selected.validate(); err != nil {
 			return err
 		}
@@ -72,7 +72,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 			items:  selected.scan(ctx, r, r, out, *level, ""),
 		}
 		if rediscopy.IsURL(name) {
-			target, err := redis.connectAndLimitMemory(ctx, name, r.options.Timeout)
+			target, err := redis.connectAndLimitMemory(ctx, out, name, r.options.Timeout)
 			if err != nil {
 				return err
 			}

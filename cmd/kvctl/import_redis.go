@@ -53,7 +53,7 @@ func (s *redisSource) limitsOr(defaults rediscopy.Limits) rediscopy.Limits {
 
 // importFromRedis copies the keys of the Redis server at url. A dry run does not connect to the cluster.
 func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, s *redisSource) error {
-	source, err := s.connection.connectAndLimitMemory(ctx, url, r.options.Timeout)
+	source, err := s.connection.connectAndLimitMemory(ctx, im.out, url, r.options.Timeout)
 	if err != nil {
 		return err
 	}

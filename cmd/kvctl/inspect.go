@@ -27,7 +27,7 @@ its type and its meaning. Durations are in nanoseconds.`,
   kvctl status --node n2 -o json`,
 	}
 	id := addNodeFlag(cmd)
-	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
+	return withCluster(cmd, out, func(ctx context.Context, r *remote, _ []string) error {
 		s, err := r.Node(*id).Status(ctx)
 		if err != nil {
 			return err
@@ -61,7 +61,7 @@ func ringCommand(out *output) *cobra.Command {
   kvctl ring --partitions`,
 	}
 	each := cmd.Flags().Bool("partitions", false, "list each partition with its hash range and owners")
-	return withCluster(cmd, func(_ context.Context, r *remote, _ []string) error {
+	return withCluster(cmd, out, func(_ context.Context, r *remote, _ []string) error {
 		placement := r.Ring()
 		if placement == nil {
 			return fmt.Errorf("%w: the node has not joined a cluster", kvstore.ErrNotReady)
@@ -117,7 +117,7 @@ func explainCommand(out *output) *cobra.Command {
 		Example: "  kvctl explain greeting",
 	}
 	group := addGroupFlag(cmd)
-	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
+	return withCluster(cmd, out, func(ctx context.Context, r *remote, args []string) error {
 		e, err := r.Explain(ctx, group.key(args[0]))
 		if err != nil {
 			return err

@@ -44,7 +44,7 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 	noWait := f.Bool("no-wait", false, "exit at once if the lock is held")
 	heldCode := f.Uint8("held-exit-code", exitConflict, "the exit `code` if --no-wait finds the lock held")
 	group := addGroupFlag(cmd)
-	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
+	return withCluster(cmd, out, func(ctx context.Context, r *remote, args []string) error {
 		if _, err := exec.LookPath(args[1]); err != nil {
 			// Report a missing command now, before a possibly long wait for the lock.
 			return withShellExitCode(err)

@@ -39,7 +39,7 @@ was waiting for, and exits with 4.`,
 		}
 		return nil
 	}
-	withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, _ []string) error {
+	withClusterConnectionFlags(cmd, out, func(ctx context.Context, r *remote, _ []string) error {
 		if cmd.Flags().Changed("timeout") {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, r.options.Timeout)

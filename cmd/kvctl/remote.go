@@ -30,8 +30,8 @@ type remote struct {
 }
 
 // withCluster adds the connection flags to cmd, and makes cmd connect to the cluster and call run.
-func withCluster(cmd *cobra.Command, run func(ctx context.Context, r *remote, args []string) error) *cobra.Command {
-	return withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, args []string) error {
+func withCluster(cmd *cobra.Command, out *output, run func(ctx context.Context, r *remote, args []string) error) *cobra.Command {
+	return withClusterConnectionFlags(cmd, out, func(ctx context.Context, r *remote, args []string) error {
 		if err := r.connect(ctx); err != nil {
 			return err
 		}
@@ -41,7 +41,9 @@ func withCluster(cmd *cobra.Command, run func(ctx context.Context, r *remote, ar
 }
 
 // withClusterConnectionFlags is like withCluster, but does not connect. The callback must call connect if it needs the cluster.
-func withClusterConnectionFlags(cmd *cobra.Command, run func(ctx context.Context, r *remote, args []string) error) *cobra.Command {
+func withClusterConnectionFlags(
+	cmd *cobra.Command, out *output, run func(ctx context.Context, r *remote, args []string) error,
+) *cobra.Command {
 	var (
 		r          remote
 		files      tlsFiles
@@ -70,7 +72,7 @@ func withClusterConnectionFlags(cmd *cobra.Command, run func(ctx context.Context
 		if len(r.addrs) == 0 || r.options.Timeout <= 0 {
 			return usagef("--addr must not be empty, and --timeout must be above 0")
 		}
-		if r.options.TLS, err = files.loadOnce(); err != nil {
+		if r.options.TLS, err = files.loadOnce(out, "--tls-"); err != nil {
 			return err
 		}
 		return run(cmd.Context(), &r, args)

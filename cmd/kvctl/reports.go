@@ -95,7 +95,7 @@ func topCommand(out *output) *cobra.Command {
 		Example: "  kvctl top",
 	}
 	limit := addRowLimitFlag(cmd, out)
-	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
+	return withCluster(cmd, out, func(ctx context.Context, r *remote, _ []string) error {
 		list, err := r.HotKeys(ctx)
 		if err != nil {
 			return err
@@ -163,7 +163,7 @@ calls on the key, or for the caller's function. Calls are kept for up to an hour
 		Example: "  kvctl slow",
 	}
 	limit := addRowLimitFlag(cmd, out)
-	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
+	return withCluster(cmd, out, func(ctx context.Context, r *remote, _ []string) error {
 		list, err := r.SlowCalls(ctx)
 		if err != nil {
 			return err
@@ -210,7 +210,7 @@ compression and replication.`,
 	largest := cmd.Flags().Bool("largest", false, "list the largest keys and groups instead of prefixes")
 	cmd.Flags().BoolVar(&o.Exact, "exact", false, "read all data instead of a sample")
 	limit := addRowLimitFlag(cmd, out)
-	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
+	return withCluster(cmd, out, func(ctx context.Context, r *remote, args []string) error {
 		if len(args) > 0 {
 			o.Prefix = args[0]
 		}

@@ -19,29 +19,35 @@ func (t *tlsFiles) addFlags(f *pflag.FlagSet) {
 }
 
 // newReloader loads the files and returns a function that reloads them. It returns nil if no files are configured.
-func (t tlsFiles) newReloader(log *slog.Logger, warnings *settings.Warnings) (func() *tls.Config, error) {
+// prefix is how the names of the files' flags begin.
+func (t tlsFiles) newReloader(log *slog.Logger, warnings *settings.Warnings, prefix string) (func() *tls.Config, error) {
 	if t == (tlsFiles{}) {
 		return nil, nil
 	}
+	pairFlags := prefix + "cert and " + prefix + "key"
 	if (t.cert == "") != (t.key == "") {
-		return nil, usagef("--tls-cert and --tls-key must name a certificate and its key; give both")
+		return nil, usagef("%s must name a certificate and its key; give both", pairFlags)
 	}
-	authorities, err := settings.NewCAReloader(log, warnings, "--tls-ca", t.ca)
+	authorities, err := settings.NewCAReloader(log, warnings, prefix+"ca", t.ca)
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
-	certificates, err := settings.NewCertificateReloader(log, warnings, "--tls-cert and --tls-key", t.cert, t.key)
+	certificates, err := settings.NewCertificateReloader(log, warnings, pairFlags, t.cert, t.key)
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
 	return func() *tls.Config { return &tls.Config{RootCAs: authorities(), Certificates: certificates()} }, nil
 }
 
-// loadOnce loads the files once, for a client command. It returns nil if no files are configured.
-func (t tlsFiles) loadOnce() (*tls.Config, error) {
-	current, err := t.newReloader(slog.New(slog.DiscardHandler), nil)
+// loadOnce loads the files once, for a client command, and prints any warnings. It returns nil if no files are configured.
+func (t tlsFiles) loadOnce(out *output, prefix string) (*tls.Config, error) {
+	var warnings settings.Warnings
+	current, err := t.newReloader(slog.New(slog.DiscardHandler), &warnings, prefix)
 	if current == nil {
 		return nil, err
+	}
+	for _, warning := range warnings.All() {
+		out.notef("warning: %s", warning)
 	}
 	return current(), nil
 }
@@ -49,7 +55,7 @@ func (t tlsFiles) loadOnce() (*tls.Config, error) {
 // loadTLS makes the node reread its TLS files for each connection, so that renewing a certificate needs no restart.
 func (c *config) loadTLS() (err error) {
 	o := &c.node
-	if c.currentTLS, err = c.tls.newReloader(o.Logger, &c.statusWarnings); err != nil {
+	if c.currentTLS, err = c.tls.newReloader(o.Logger, &c.statusWarnings, "--tls-"); err != nil {
 		return err
 	}
 	if c.currentTLS != nil {

@@ -1,14 +1,22 @@
 package main
 
 import (
+	"crypto/ed25519"
 	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"io"
+	"math/big"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
+	"github.com/stretchr/testify/require"
 )
 
 // secure implements the script command "secure ADDR NAME LINE...", which is like "send" but uses TLS. It presents
@@ -20,7 +28,7 @@ func secure(ts *testscript.TestScript, _ bool, args []string) {
 	if name != "-" {
 		files.cert, files.key = ts.MkAbs(name+".crt"), ts.MkAbs(name+".key")
 	}
-	config, err := files.loadOnce()
+	config, err := files.loadOnce(&output{stderr: io.Discard}, "--tls-")
 	ts.Check(err)
 	sessions := ts.Value("sessions").(map[string]tls.ClientSessionCache)
 	if sessions[addr+name] == nil {
@@ -49,4 +57,21 @@ func knock(ts *testscript.TestScript, _ bool, args []string) {
 			conn.Close()
 		}
 	}
+}
+
+func TestClientWarnsOfIgnoredCertificate(t *testing.T) {
+	public, private, err := ed25519.GenerateKey(nil)
+	require.NoError(t, err)
+	template := &x509.Certificate{SerialNumber: big.NewInt(1)}
+	der, err := x509.CreateCertificate(nil, template, template, public, private)
+	require.NoError(t, err)
+	block := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+	files := tlsFiles{ca: filepath.Join(t.TempDir(), "ca.crt")}
+	require.NoError(t, os.WriteFile(files.ca, []byte(block+"  "+block), 0o600))
+
+	var stderr strings.Builder
+	config, err := files.loadOnce(&output{stderr: &stderr}, "--redis-tls-")
+	require.NoError(t, err)
+	require.NotNil(t, config.RootCAs)
+	require.Regexp(t, "warning: --redis-tls-ca: .*ca.crt .*block 2 .* is indented", stderr.String())
 }

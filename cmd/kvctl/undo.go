@@ -45,7 +45,7 @@ a later period in each run, so a second run could revert the first.`,
 	renewed := f.Bool("include-renewed", false, "also delete keys that only got a later expiry, if the earlier one has passed")
 	dry := f.Bool("dry-run", false, "only list what it would do")
 	access.addFlags(f)
-	return withClusterConnectionFlags(cmd, func(ctx context.Context, r *remote, _ []string) (err error) {
+	return withClusterConnectionFlags(cmd, out, func(ctx context.Context, r *remote, _ []string) (err error) {
 		switch err := selected.validate(); {
 		case err != nil:
 			return err

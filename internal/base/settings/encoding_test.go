@@ -61,7 +61,7 @@ func TestPEMFilesWithByteOrderMarks(t *testing.T) {
 	for _, e := range wideEncodings {
 		files = append(files, e.encode(block))
 	}
-	countBlocks := func(pems [][]byte) (n int, _ error) {
+	countBlocks := func(_ []string, pems [][]byte) (n int, _ error) {
 		for b, rest := pem.Decode(pems[0]); b != nil && string(b.Bytes) == "content"; b, rest = pem.Decode(rest) {
 			n++
 		}

@@ -13,7 +13,7 @@ func TestRenewalOutlastsChdir(t *testing.T) {
 	first := t.TempDir()
 	t.Chdir(first)
 	require.NoError(t, os.WriteFile("file.pem", []byte("old"), 0o600))
-	text := func(pems [][]byte) (string, error) { return string(pems[0]), nil }
+	text := func(_ []string, pems [][]byte) (string, error) { return string(pems[0]), nil }
 	current, err := newPEMReloader(slog.New(slog.DiscardHandler), nil, "setting", text, "file.pem")
 	require.NoError(t, err)
 
@@ -26,7 +26,7 @@ func TestRenewalOutlastsChdir(t *testing.T) {
 func TestAFileThatCannotBeUsedIsDoubtedWhileThatLasts(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file.pem")
 	require.NoError(t, os.WriteFile(file, []byte("old"), 0o600))
-	text := func(pems [][]byte) (string, error) { return string(pems[0]), nil }
+	text := func(_ []string, pems [][]byte) (string, error) { return string(pems[0]), nil }
 	var doubts Warnings
 	_, err := newPEMReloader(slog.New(slog.DiscardHandler), &doubts, "setting", text, file)
 	require.NoError(t, err)

@@ -1,0 +1,100 @@
+package settings
+
+import (
+	"crypto/ed25519"
+	"crypto/x509"
+	"encoding/pem"
+	"log/slog"
+	"math/big"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func encodeBlock(kind string, headers map[string]string, der []byte) string {
+	return string(pem.EncodeToMemory(&pem.Block{Type: kind, Headers: headers, Bytes: der}))
+}
+
+func newKeyPair(t *testing.T) (cert, key string) {
+	public, private, err := ed25519.GenerateKey(nil)
+	require.NoError(t, err)
+	template := &x509.Certificate{SerialNumber: big.NewInt(1)}
+	certDER, err := x509.CreateCertificate(nil, template, template, public, private)
+	require.NoError(t, err)
+	keyDER, err := x509.MarshalPKCS8PrivateKey(private)
+	require.NoError(t, err)
+	return encodeBlock("CERTIFICATE", nil, certDER), encodeBlock("PRIVATE KEY", nil, keyDER)
+}
+
+func indent(text string) string {
+	return "  " + strings.ReplaceAll(strings.TrimSpace(text), "\n", "\n  ") + "\n"
+}
+
+func TestIgnoredBlockOfCAFileIsAWarning(t *testing.T) {
+	first, key := newKeyPair(t)
+	second, _ := newKeyPair(t)
+	lines := strings.SplitAfter(second, "\n")
+	for name, test := range map[string]struct{ rest, want string }{
+		"sound":         {second, ""},
+		"with a key":    {key, ""},
+		"with text":     {"subject=CN = second\n" + strings.TrimSpace(second), ""},
+		"CRLF":          {strings.ReplaceAll(second, "\n", "\r\n"), ""},
+		"commented out": {"# " + strings.Join(lines, "# "), ""},
+		"indented":      {indent(second), "is indented"},
+		"cut off":       {second[:100], "is cut off"},
+		"cut, and more": {second[:100] + "\n" + first, "is cut off"},
+		"no first line": {strings.Join(lines[1:], ""), "has no BEGIN line"},
+		"line missing":  {lines[0] + strings.Join(lines[2:], ""), "is not a valid certificate"},
+		"joined":        {strings.TrimSpace(second) + second, "has a wrong line break"},
+		"other type":    {strings.ReplaceAll(second, "CERTIFICATE", "TRUSTED CERTIFICATE"), "has the type TRUSTED"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var log strings.Builder
+			var warnings Warnings
+			file := writeTempFile(t, first+test.rest)
+			current, err := NewCAReloader(slog.New(slog.NewTextHandler(&log, nil)), &warnings, "setting", file)
+			require.NoError(t, err)
+			if test.want == "" {
+				require.Empty(t, warnings.All())
+				return
+			}
+			require.Len(t, warnings.All(), 1)
+			require.Contains(t, warnings.All()[0], file)
+			require.Regexp(t, `block 2 at line \d+ `+test.want, warnings.All()[0])
+			require.Equal(t, 1, strings.Count(log.String(), "WARN"))
+
+			before := current()
+			renewed, _ := newKeyPair(t)
+			require.NoError(t, os.WriteFile(file, []byte(renewed+test.rest), 0o600))
+			require.False(t, before.Equal(current()))
+			require.NoError(t, os.WriteFile(file, []byte(first+second), 0o600))
+			require.Empty(t, warnings.All())
+		})
+	}
+}
+
+func TestErrorNamesUnusableKey(t *testing.T) {
+	cert, key := newKeyPair(t)
+	_, otherKey := newKeyPair(t)
+	encrypted := map[string]string{"Proc-Type": "4,ENCRYPTED", "DEK-Info": "AES-128-CBC,00"}
+	for _, test := range []struct{ cert, key, want string }{
+		{cert, encodeBlock("ENCRYPTED PRIVATE KEY", nil, []byte("x")), "is encrypted"},
+		{cert, encodeBlock("EC PRIVATE KEY", encrypted, []byte("x")), "is encrypted"},
+		{cert, encodeBlock("OPENSSH PRIVATE KEY", nil, []byte("x")), "OPENSSH PRIVATE KEY is not supported"},
+		{cert, encodeBlock("PUBLIC KEY", nil, []byte("x")), "PUBLIC KEY, but no private key"},
+		{cert, encodeBlock("PRIVATE KEY", nil, []byte("x")), "failed to parse private key"},
+		{cert, otherKey, "private key does not match public key"},
+		{cert, "\n", "is empty"},
+		{cert, "\x30\x2e\x02", "no private key in PEM"},
+		{cert, indent(key), "is indented"},
+		{cert, key[:50], "is cut off"},
+		{key, cert, "swapped"},
+	} {
+		keyFile := writeTempFile(t, test.key)
+		_, err := NewCertificateReloader(slog.New(slog.DiscardHandler), nil, "setting", writeTempFile(t, test.cert), keyFile)
+		require.ErrorContains(t, err, test.want)
+		require.ErrorContains(t, err, keyFile)
+	}
+}
