@@ -104,5 +104,6 @@ func trustCABundle(t *http.Transport, settings aws.Config) {
 	system, _ := x509.SystemCertPool()
 	roots := cmp.Or(t.TLSClientConfig.RootCAs, system, x509.NewCertPool())
 	roots.AppendCertsFromPEM(bundle)
+	warnOfIgnoredBlocks(name, bundle)
 	t.TLSClientConfig.RootCAs = roots
 }

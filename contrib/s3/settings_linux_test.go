@@ -4,6 +4,7 @@ import (
 	"encoding/pem"
 	"fmt"
 	"log"
+	"log/slog"
 	"net/http/httptest"
 	"os/exec"
 	"strings"
@@ -53,6 +54,23 @@ func TestCABundleAppliesToBucketAndTokenService(t *testing.T) {
 
 		t.Setenv("AWS_PROFILE", "missing")
 		m.request(open(t, url))
+	})
+}
+
+func TestIgnoredBlockOfCABundleIsLogged(t *testing.T) {
+	isolated(t, func(m *mock) {
+		server := httptest.NewTLSServer(m)
+		defer server.Close()
+		var log strings.Builder
+		defer slog.SetDefault(slog.Default())
+		slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
+		block := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
+		m.write("AWS_WEB_IDENTITY_TOKEN_FILE", "token")
+		bundle := m.write("AWS_CA_BUNDLE", block+"  "+block+block+block[:100])
+		open(t, "s3://test/a?endpoint="+server.URL)
+		require.Equal(t, 2, strings.Count(log.String(), "WARN"))
+		require.Contains(t, log.String(), bundle+" block=2")
+		require.Contains(t, log.String(), bundle+" block=4")
 	})
 }
 
