@@ -94,7 +94,7 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 	}
 	if im.dryRun {
 		im.out.notef("a dry run contacts no node; it assumes --max-key-bytes %d and --max-value-bytes %d", limits.KeyBytes, limits.ValueBytes)
-		im.out.notef("not checked: whether kvstore has keys that the import would replace; --verify compares both sides")
+		im.out.notef("not checked: whether kvstore has keys that the import would replace; a separate run with --verify compares both sides")
 	}
 	printNotes(im.out, append(source.CheckSource(ctx), copyCaveat))
 	if s.Prefix == "" && im.defaultTTL("") != 0 {

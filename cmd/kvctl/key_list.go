@@ -54,11 +54,23 @@ func (l *keyList) keys(yield func(string, error) bool) {
 		if err == nil && !strings.HasPrefix(record.Key, l.prefix) {
 			continue
 		}
+		if refusal, ok := errors.AsType[*records.Refusal](err); ok {
+			refusal.Reason = withoutFileFlags(refusal.Reason)
+		}
 		l.listed++
 		if !yield(record.Key, err) {
 			return
 		}
 	}
+}
+
+// withoutFileFlags replaces advice about the flags for importing a file, such as --key-field, which do not apply to a list.
+func withoutFileFlags(reason string) string {
+	cause, advice, _ := strings.Cut(reason, "; ")
+	if !strings.Contains(advice, " --") {
+		return reason
+	}
+	return cause + `; save the list in UTF-8, with lines such as {"key":"a"}`
 }
 
 // items iterates over the listed keys that the cluster has, and passes invalid lines to refuse.

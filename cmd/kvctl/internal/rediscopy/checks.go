@@ -129,7 +129,7 @@ func (c *Client) CheckTarget(ctx context.Context) (notes []string) {
 	}
 	var err error
 	if c.evictions, err = c.countEvictions(ctx); err != nil {
-		notes = append(notes, notChecked("whether Redis evicts keys during the export", err)+"; run it with --verify afterwards")
+		notes = append(notes, notChecked("whether Redis evicts keys during the export", err)+"; check that in a separate run with --verify")
 	}
 	return notes
 }
