@@ -11,6 +11,11 @@ import (
 	"example.com/kvstore/internal/base/diskhealth"
 )
 
+func TestUnreadableTableNamesWayOut(t *testing.T) {
+	report := diskhealth.Report{Unreadable: []diskhealth.Table{{Name: "data/7.table", Err: io.ErrUnexpectedEOF}}}
+	require.ErrorContains(t, diskProblems(report, false)[0].Advice, "add .damaged to the name of data/7.table")
+}
+
 func TestDiskProblems(t *testing.T) {
 	cause := io.ErrUnexpectedEOF
 	unreadable := []diskhealth.Table{{Err: cause}}
