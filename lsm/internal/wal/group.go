@@ -60,6 +60,9 @@ func decodeSegmentHead(b []byte, number uint64, name string) (salt uint64, lengt
 // records' bytes.
 const GroupHeaderBytes = 40
 
+// groupSaltOffset is the position of the salt in the header of a commit group.
+const groupSaltOffset = 8
+
 // A groupHeader is the decoded header of one group commit.
 type groupHeader struct {
 	length uint32
