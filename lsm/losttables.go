@@ -84,7 +84,7 @@ func restoreTables(t *Tree) (err error) {
 func restoreTable(f *tableFile, original vfs.File) error {
 	t := f.t
 	temporary := path.Join(t.dir, base.TableName(t.allocFileNumber()))
-	to, err := t.o.FS.Create(temporary)
+	to, err := newGuardedFS(t).Create(temporary)
 	if err != nil {
 		return err
 	}
