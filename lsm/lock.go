@@ -18,8 +18,8 @@ func lockDirectory(fsys vfs.FS, dir string) (io.Closer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("lsm: locking %s: %w", dir, err)
 	}
-	if l, ok := lock.(interface{ LockDir() error }); ok {
-		if err := l.LockDir(); err != nil {
+	if l, ok := lock.(interface{ LockDir(string) error }); ok {
+		if err := l.LockDir(name); err != nil {
 			// The directory's holder has lost its lock file, and locks a new one only if it finds none.
 			_ = fsys.Remove(name)
 			return nil, errors.Join(fmt.Errorf("lsm: locking %s: %w", dir, err), lock.Close())
