@@ -201,6 +201,25 @@ func TestRewrite(t *testing.T) {
 	require.Equal(t, []string{base.ManifestName}, names)
 }
 
+func TestRewriteDoesNotHideACopy(t *testing.T) {
+	mem := newDir(t)
+	m := create(t, mem)
+	name := path.Join(dir, base.ManifestName)
+	copied := contentOf(t, mem)
+	require.NoError(t, mem.Rename(name, name+".old"))
+	f, err := mem.Create(name)
+	require.NoError(t, err)
+	defer f.Close()
+	_, err = f.WriteAt(copied, 0)
+	require.NoError(t, err)
+
+	m.rewriteAt = 0
+	require.NoError(t, m.Apply(editOf(0)))
+	found, err := m.Examine()
+	require.NoError(t, err)
+	require.Equal(t, Older, found)
+}
+
 // Any sequence of edits, reopened at any time, is what a map of tables says.
 func TestAgainstMap(t *testing.T) {
 	effort.SkipInQuickRun(t)
