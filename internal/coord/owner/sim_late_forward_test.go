@@ -88,3 +88,13 @@ func TestSimForwardWithAShortTimeoutSucceeds(t *testing.T) {
 		}
 	})
 }
+
+func TestSimForwardSucceedsRightAfterAStepOfTheOwnersClock(t *testing.T) {
+	forEachForwarding(t, func(c *kvtest.Cluster, sender, _ *kvstore.DB) {
+		c.Skew(1, 0)
+		time.Sleep(5 * time.Second)
+		require.NoError(c.T, putWithin(time.Second, sender, "before"))
+		c.Skew(0, 300*time.Millisecond)
+		require.NoError(c.T, putWithin(200*time.Millisecond, sender, "after"))
+	})
+}
