@@ -20,6 +20,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/bridge"
 )
 
@@ -138,6 +139,7 @@ func (s *tracedStore) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvsto
 }
 
 func (s *tracedStore) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
+	opts = run.CloneOptions(opts)
 	return func(yield func(kvstore.Item, error) bool) {
 		var failed error
 		ctx, span := s.tracer.start(ctx, opScan, keysFromOptions(opts)...)
@@ -156,6 +158,7 @@ func (s *tracedStore) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter
 // Watch traces a watch until it first catches up. The span ends early because a watch may last as long as the
 // process, and spans are exported only after they end.
 func (s *tracedStore) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
+	opts = run.CloneOptions(opts)
 	return func(yield func(kvstore.Event, error) bool) {
 		ctx, span := s.tracer.start(ctx, opWatch, keysFromOptions(opts)...)
 		defer endSpan(span, new(error))

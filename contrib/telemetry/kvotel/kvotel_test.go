@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unsafe"
 
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/otel"
@@ -273,4 +274,22 @@ func TestTheGlobalProviderMayComeLater(t *testing.T) {
 	require.NoError(t, s.Delete(t.Context(), "k"))
 	require.NoError(t, kvotel.Wrap(db).Delete(t.Context(), "k"))
 	require.Equal(t, []string{"delete", "delete"}, told(t, spans))
+}
+
+func TestScanKeepsNoArgument(t *testing.T) {
+	store, spans := wrap(open(t, nil), kvotel.WithKeys())
+	_, err := store.Put(t.Context(), "user/1", nil)
+	require.NoError(t, err)
+	buffer := []byte("user/1")
+	_, err = store.Get(t.Context(), unsafe.String(&buffer[0], len(buffer)))
+	require.NoError(t, err)
+	items := store.Scan(t.Context(), kvstore.Prefix(unsafe.String(&buffer[0], len("user/"))))
+	copy(buffer, "######")
+	var keys []string
+	for it, err := range items {
+		require.NoError(t, err)
+		keys = append(keys, it.Key)
+	}
+	require.Equal(t, []string{"user/1"}, keys)
+	require.NotContains(t, strings.Join(told(t, spans), " "), "#")
 }
