@@ -1,10 +1,7 @@
 package lsm
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
-	"path"
 	"slices"
 
 	"example.com/kvstore/lsm/internal/base"
@@ -30,20 +27,10 @@ func (g guardedFS) Create(name string) (vfs.File, error) {
 		return nil, err
 	}
 	// The volume may have gone since the last periodic check.
-	if g.isDirEmpty() {
+	if names, err := g.List(t.dir); err == nil && !slices.ContainsFunc(names, isDataFile) {
 		return nil, base.Unwritable(fmt.Errorf("%s: %w", t.dir, errDirMissing))
 	}
 	return g.FS.Create(name)
-}
-
-// isDirEmpty reports whether the main directory has no data file. It lists the directory only if the manifest is missing,
-// because a large tree has many files.
-func (g guardedFS) isDirEmpty() bool {
-	if _, err := g.Stat(path.Join(g.t.dir, base.ManifestName)); !errors.Is(err, fs.ErrNotExist) {
-		return false
-	}
-	names, err := g.List(g.t.dir)
-	return err == nil && !slices.ContainsFunc(names, isDataFile)
 }
 
 // isDataFile reports whether name is that of a manifest, a table or a WAL segment.
