@@ -98,10 +98,11 @@ func (b dbInternals) ReadBase(ctx context.Context, key string, level Consistency
 	if err := db.checkKey(key); err != nil {
 		return Item{Key: key}, err
 	}
-	if err := db.beginCall(ctx); err != nil {
+	place, err := db.beginKeyCall(ctx, nil)
+	if err != nil {
 		return Item{Key: key}, err
 	}
-	defer db.life.Calls.Leave()
+	defer db.endKeyCall(place)
 	base, err := db.coord.ReadBeforeWrite(ctx, key, &coord.Options{Level: coord.Level(cmp.Or(level, db.opts.Write))})
 	if err != nil {
 		return Item{Key: key}, db.toPublicError(err)

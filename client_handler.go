@@ -33,7 +33,7 @@ type clientHandler struct{ db *DB }
 
 func (s clientHandler) Peek(key string, level coord.Level) (wire.Item, bool) {
 	db := s.db
-	if db.checkKey(key) != nil || !db.life.Calls.TryEnter() {
+	if db.checkKey(key) != nil || db.life.CallLimit.IsFull() || !db.life.Calls.TryEnter() {
 		return wire.Item{}, false
 	}
 	defer db.life.Calls.Leave()
@@ -117,6 +117,9 @@ func (s clientHandler) Update(ctx context.Context, q *wire.Request, fn func(wire
 func (s clientHandler) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	results := wire.NewResults(len(q.Entries))
 	items, err := s.db.getMany(ctx, q.Keys(), Consistency(q.Level), results)
+	if err == errs.TooManyCalls {
+		return newReply(Item{}, err)
+	}
 	defer itemSlices.Put(items)
 	setResultErrors(results, err)
 	for i := range items {
@@ -144,6 +147,9 @@ func (s clientHandler) applyBatch(ctx context.Context, q *wire.Request) wire.Rep
 		b.add(batchOp{op: coord.OpPut, key: e.Key, value: e.Value, put: options[i : i+1]})
 	}
 	err := s.db.Apply(ctx, &b, Consistency(q.Level))
+	if err == errs.TooManyCalls {
+		return newReply(Item{}, err)
+	}
 	results := wire.NewResults(b.Len())
 	setResultErrors(results, err)
 	return wire.Reply{Results: results}
@@ -164,6 +170,9 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 		query.ShortFirstPage = true
 		// Check that the cursor belongs to the scanned group, which clients up to version 0.6.0 do not do.
 		err := cursor.CheckKeyInScannedGroup(q.Key, string(q.Value))
+		if err == nil {
+			err = s.db.admitScan(ctx)
+		}
 		if err != nil {
 			return newReply(Item{}, err)
 		}

@@ -66,6 +66,8 @@ func (o *Options) validate() error {
 		return errs.Invalidf("{Options.ColdAfter|--cold-after} needs {ColdDir|--cold-dir}: the directory for tables of that age")
 	case o.ColdBottom && o.ColdDir == "":
 		return errs.Invalidf("{Options.ColdBottom|--cold-bottom} needs {ColdDir|--cold-dir}: the directory for the bulk of the data")
+	case o.MaxCalls < 0:
+		return errs.Invalidf("{Options.MaxCalls|--max-calls} is %d; use a positive number, or 0 for no limit", o.MaxCalls)
 	case o.MaxClockOffset < 0 || o.MaxRequest < 0 || o.GossipInterval < 0 || o.SuspectAfter < 0:
 		return errs.Invalidf("{Options.MaxClockOffset|--max-clock-offset}, {MaxRequest|--max-request}, {GossipInterval|--gossip-interval} and {SuspectAfter|--suspect-after} must not be negative")
 	case max(len(o.NodeID), len(o.Cluster), len(o.Zone), len(o.DataCenter), len(o.Advertise)) > maxNameBytes:

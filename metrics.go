@@ -22,6 +22,8 @@ type Metrics struct {
 	// RefusedWrites counts the writes that this node refused with ErrOverloaded before sending them, because their owners
 	// could not keep up. It includes writes that other members forwarded.
 	RefusedWrites uint64
+	// RefusedCalls counts the calls that this node refused because of Options.MaxCalls. No other metric counts them.
+	RefusedCalls uint64
 	// Restamps counts writes that were resent with a later timestamp because an owner had a newer write.
 	Restamps uint64
 	// WriteBacks counts read repairs: reads that found the owners' copies different and updated them.
@@ -149,6 +151,7 @@ func (db *DB) Metrics() Metrics {
 	m.MoveAge = db.move.TimeSinceStreamingBegan()
 	m.Limits = db.resourceLimits(wording.Own(), true)
 	m.RefusedWrites = c.RefusedWrites.Load()
+	m.RefusedCalls = db.life.CallLimit.Refused()
 	m.Ballots = c.Ballots.Load()
 	m.Outbid = c.Outbid.Load()
 	m.Seals = c.NoOps.Load()

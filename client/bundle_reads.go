@@ -37,6 +37,8 @@ func (t *task) runBundledRead(token uint64, attempt func(*route) error) error {
 //
 // Other pages are routed by routingToken, which the first of them chooses, so that one node can time the whole scan.
 func (c *Client) fetchScanPage(ctx context.Context, routingToken *uint64, q *wire.Request, p *wire.Reply) error {
+	c.life.CallLimit.Enter()
+	defer c.life.CallLimit.Leave()
 	t, err := c.beginTask(ctx, coord.OpScan, q.Key, q.Level)
 	if err != nil {
 		return err

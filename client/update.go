@@ -23,14 +23,29 @@ func (c *Client) Update(
 	if r, _ := c.callRecordersForTests(ctx); r != nil {
 		return r.Update(ctx, key, fn, slices.Clone(opts)...)
 	}
-	u := updateTask{fn: fn, stopwatch: coord.StartUpdateFuncTimer()}
-	var err error
-	if u.firstRequest, err = newRequest(wire.Update, key, nil, opts, c.opts.Write); err == nil && fn == nil {
-		err = errs.Invalidf("Update's function is nil")
+	q, err := newRequest(wire.Update, key, nil, opts, c.opts.Write)
+	if err != nil {
+		return kvstore.Item{Key: key}, err
 	}
-	if err == nil {
-		u.task, err = c.beginTask(ctx, coord.OpUpdate, key, u.firstRequest.Level)
+	if fn == nil {
+		return kvstore.Item{Key: key}, errs.Invalidf("Update's function is nil")
 	}
+	place, err := c.takePlace(ctx, coord.OpUpdate, &q.RequestEntry)
+	if err != nil {
+		return kvstore.Item{Key: key}, err
+	}
+	if place != nil {
+		// The client cannot see a wait inside the node, but knows that an Update waits for its earlier ones of the key.
+		turns, isFirst := c.updateLimiter.addKeySemaphoreUser(key)
+		defer c.updateLimiter.removeKeySemaphoreUser(turns)
+		if !isFirst {
+			place.Leave()
+			place = nil
+		}
+	}
+	defer place.Leave()
+	u := updateTask{firstRequest: q, fn: fn, place: place, stopwatch: coord.StartUpdateFuncTimer()}
+	u.task, err = c.beginTask(ctx, coord.OpUpdate, key, q.Level)
 	if err == nil {
 		u.addSession(&u.firstRequest)
 		err = u.runWithRetries(u.attempt)
@@ -46,6 +61,8 @@ type updateTask struct {
 	task
 	firstRequest wire.Request
 	fn           func(kvstore.Item) ([]byte, error)
+	// place is the call's place under Options.MaxCalls, or nil.
+	place *run.CallLimit
 	// item is the written item or, until the write succeeds, the item last passed to fn.
 	item kvstore.Item
 	// aborted holds the error from fn. It is kept separately so that it never triggers a retry.
@@ -99,9 +116,7 @@ func (u *updateTask) attempt(r *route) error {
 	for sentValue := false; err == nil && p.More; {
 		u.item = itemFromWire(u.key, &p.Item)
 		u.hasRunFunction = true
-		began := run.Now()
-		value, funcErr := u.fn(u.item)
-		u.stopwatch.RecordUpdateFuncRun(began)
+		value, funcErr := u.runFunction()
 		deletes := errors.Is(funcErr, kvstore.DeleteKey)
 		if deletes {
 			value = nil
@@ -134,6 +149,14 @@ func (u *updateTask) attempt(r *route) error {
 		u.item = itemFromWire(u.key, &p.Item)
 	}
 	return err
+}
+
+// runFunction calls the user's function, which holds no place.
+func (u *updateTask) runFunction() ([]byte, error) {
+	u.place.Leave()
+	defer u.place.Enter()
+	defer u.stopwatch.RecordUpdateFuncRun(run.Now())
+	return u.fn(u.item)
 }
 
 // reportCallbackErrorToNode tells the node that the Update function returned an error. An uncommitted input value may have

@@ -21,14 +21,15 @@ type updateLimiter struct {
 	unused sync.Pool
 
 	mu   sync.Mutex
-	keys map[string]*perKeySemaphore // only keys for which an Update holds or awaits a slot
+	keys map[string]*perKeySemaphore // only keys with users
 }
 
 // A perKeySemaphore limits the waiting Updates of one key.
 type perKeySemaphore struct {
 	key   string
 	slots deadlineSemaphore
-	// users counts the Updates that hold a slot or wait for one. It is guarded by updateLimiter.mu.
+	// users counts the Updates that hold a slot or wait for one, and all that are subject to Options.MaxCalls. It is
+	// guarded by updateLimiter.mu.
 	users int
 }
 
@@ -42,7 +43,7 @@ func newUpdateLimiter() *updateLimiter {
 
 // acquire waits for a slot for an Update of key. If it succeeds, the caller must pass the result to release.
 func (l *updateLimiter) acquire(ctx context.Context, key string, deadline time.Time) (*perKeySemaphore, error) {
-	k := l.addKeySemaphoreUser(key)
+	k, _ := l.addKeySemaphoreUser(key)
 	err := k.slots.acquire(ctx, deadline)
 	if err != nil {
 		l.removeKeySemaphoreUser(k)
@@ -63,17 +64,17 @@ func (l *updateLimiter) release(k *perKeySemaphore) {
 	l.removeKeySemaphoreUser(k)
 }
 
-func (l *updateLimiter) addKeySemaphoreUser(key string) *perKeySemaphore {
+func (l *updateLimiter) addKeySemaphoreUser(key string) (k *perKeySemaphore, isFirst bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	k := l.keys[key]
+	k = l.keys[key]
 	if k == nil {
 		k = l.unused.Get().(*perKeySemaphore)
 		k.key = strings.Clone(key) // The semaphore may outlive its first user.
 		l.keys[k.key] = k
 	}
 	k.users++
-	return k
+	return k, k.users == 1
 }
 
 func (l *updateLimiter) removeKeySemaphoreUser(k *perKeySemaphore) {

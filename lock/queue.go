@@ -15,6 +15,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/coord"
 )
 
 const (
@@ -40,7 +41,7 @@ const (
 	// overloadedFlag must come last, because version 0.7.0 takes the rest of the line for its number.
 	overloadedFlag = " overloaded-until="
 	// queueSuffix follows the lock's name in the keys of all its queues.
-	queueSuffix = ".lock-queue"
+	queueSuffix = coord.LockQueueSuffix
 )
 
 var newline = []byte("\n")

@@ -107,6 +107,7 @@ func (c *config) flags() *pflag.FlagSet {
 	f.Var(sizeFlag(&o.MoveBytesPerSecond), "move-bytes-per-second", "the maximum rate at which this node receives data during rebalancing")
 	f.Var(sizeFlag(&o.MaxKeyBytes), "max-key-bytes", "the maximum key size (default 4KiB)")
 	f.Var(sizeFlag(&o.MaxValueBytes), "max-value-bytes", "the maximum value size (default 1MiB)")
+	f.IntVar(&o.MaxCalls, "max-calls", 0, "refuse a call while this many are under way (default no limit)")
 	f.StringVar(&o.ColdDir, "cold-dir", "", "a second `directory`, for old tables")
 	addDurationFlag(f, &o.ColdAfter, "cold-after", 0, "the age at which tables move to --cold-dir (default 168h)")
 	f.BoolVar(&o.ColdBottom, "cold-bottom", false, "keep over three quarters of the data in --cold-dir, whatever their age")

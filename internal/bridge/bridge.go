@@ -134,6 +134,7 @@ var (
 	NewPauseWatch   = pause.NewWatch
 	NewSocketReader = socket.NewReader
 	NewSocketWriter = socket.NewWriter
+	ContinueCall    = run.ContinueCall
 	Late            = pause.Late
 	SecretMatches   = secret.Matches
 	PlainVersion    = coord.PlainVersion

@@ -46,6 +46,7 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 	put := &strongPut{write: *w}
 	call := &put.call
 	call.init(ctx, c, w.Op, w.Key, w.Level, deadline)
+	call.place = w.Place
 	call.blind = !w.IfAbsent && !w.IfUnchanged
 	call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 		return put.decideWrite(f.Set, now), nil

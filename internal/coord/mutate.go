@@ -82,6 +82,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	}
 	defer reserved.release()
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
+	call.place = w.Place
 	call.blind = !w.ReturnsValue
 	change := strongMutation{Mutation: w.Mutation}
 	call.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {

@@ -241,6 +241,7 @@ func (c *Coordinator) finishPlainWrite(
 func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *QuorumFailure, deadline time.Time) (vclock.Version, error) {
 	value := paxos.ProposedValue{Sibling: vclock.Sibling{Tombstone: w.sent.Tombstone, Deadline: w.sent.Deadline, Value: w.sent.Value}}
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
+	call.place = w.Place
 	call.failure.Unknown = f.Unknown
 	call.above = w.held.Max().Stamp
 	call.blind = true

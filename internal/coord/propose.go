@@ -46,7 +46,8 @@ type strongCall struct {
 	coord    *Coordinator
 	ctx      context.Context
 	deadline time.Time
-	token    uint64 // the hash of the key
+	token    uint64         // the hash of the key
+	place    *run.CallLimit // see Write.Place
 
 	// decide chooses what the call writes, given the key's record and the current time. It runs again for each
 	// ballot until a write has taken effect. It may keep the values in f, but not f itself, which is reused.

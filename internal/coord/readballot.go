@@ -54,6 +54,8 @@ func (c *Coordinator) finishReadWithPaxos(
 func runPaxosRead(newCall func() *strongCall) (GetResult, error) {
 	for began := run.Now(); ; {
 		call := newCall()
+		// Reads do not carry their place. The few that hold none, such as a watch's, free one too many while they wait.
+		call.place = call.coord.life.CallLimit
 		out, err := call.run()
 		waits := isTransientBallotError(call, err) && run.Since(began) < ballotRetryTimeout
 		if !waits || !hasTimeLeft(call.ctx, call.deadline) {

@@ -60,7 +60,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 	if path == ballotPath {
 		wrote, err = c.updateStrong(ctx, w, timed, 0)
 	} else {
-		wrote, err = c.updateCausal(ctx, w.Key, w.Options, timed)
+		wrote, err = c.updateCausal(ctx, w, timed)
 	}
 	if f, ok := err.(*QuorumFailure); ok && f.Kind == errs.Timeout {
 		deadline, _ := ctx.Deadline()
@@ -112,6 +112,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	deadline, _ := ctx.Deadline()
 	u := strongUpdate{strongCall: c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline), change: change}
 	u.strongCall.decide = u.decideWrite
+	u.place = w.Place
 	u.runsFunction = true
 	u.maxReruns = MaxReruns - causalRuns
 	u.staysCausal = causalRuns > 0

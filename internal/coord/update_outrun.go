@@ -31,7 +31,7 @@ func (u *causalUpdate) isOutrunByChanges() bool {
 // finishWithBallot performs the Update under a ballot, after the given number of runs of change.
 func (u *causalUpdate) finishWithBallot(ctx context.Context, change UpdateFunc, runs int) (*UpdateResult, error) {
 	u.unlockKey()
-	w := Write{Op: OpUpdate, Key: u.key, Options: u.options}
+	w := Write{Op: OpUpdate, Key: u.key, Options: u.options, Place: u.place}
 	w.Level = u.coord.levelForSession(session.FromContext(ctx), u.key, w.Level)
 	wrote, err := u.coord.updateStrong(ctx, &w, change, runs)
 	return &wrote, err

@@ -154,6 +154,7 @@ func (c *clientCall) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	defer c.valueMemory.Hurry(false)
 	alone := false // whether to read the next key by itself
 	kept := 0      // total size of the results so far
+	partCtx := ctx
 	for rest := q.Entries; len(rest) > 0; c.valueMemory.Keep(kept) {
 		n := min(len(rest), c.keysPerBatch())
 		if alone {
@@ -161,7 +162,14 @@ func (c *clientCall) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 		}
 		part.Entries = rest[:n]
 		c.valueMemory.Hurry(n > 1 || len(page.Results) > 0)
-		results := c.server.node.Answer(ctx, &part).Results
+		answer := c.server.node.Answer(partCtx, &part)
+		if answer.Err != nil {
+			return answer
+		}
+		if c.server.life.CallLimit != nil {
+			partCtx = run.ContinueCall(ctx)
+		}
+		results := answer.Results
 		alone = c.valueMemory.Short()
 		if alone && n == 1 {
 			break

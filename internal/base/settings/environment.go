@@ -98,7 +98,7 @@ var ServeFlags = strings.Fields(`
 	admin-token admin-token-file advertise allow-partial archive archive-every archive-keep archive-key
 	archive-key-file archive-unencrypted at autoscale bootstrap client-ca cluster cluster-id cluster-key
 	cluster-key-file cold-after cold-bottom cold-dir config conflicts data-center dir drain expect
-	gossip-interval grants hint-bytes http if-archived listen log-level max-clock-offset max-connections
+	gossip-interval grants hint-bytes http if-archived listen log-level max-calls max-clock-offset max-connections
 	max-key-bytes max-request max-value-bytes memory-bytes move-bytes-per-second node-id owners partitions
 	persistent proxy read redis redis-advertise rejoin replace-after replicas restore-from
 	second-admin-token second-admin-token-file second-archive-key second-archive-key-file second-token

@@ -69,6 +69,8 @@ var nodeMetrics = []metricDef[*kvstore.Metrics]{
 	{"write_failures_total", "Failed writes.", func(r *kvstore.Metrics) any { return r.FailedWrites }},
 	{"writes_refused_total", "Writes refused unsent, because their owners could not keep up.",
 		func(r *kvstore.Metrics) any { return r.RefusedWrites }},
+	{"calls_refused_total", "Calls refused because the limit of calls under way was reached.",
+		func(r *kvstore.Metrics) any { return r.RefusedCalls }},
 	{"served_reads_total", "Replica reads for other coordinators.", func(r *kvstore.Metrics) any { return r.ServedReads }},
 	{"served_writes_total", "Replica writes for other coordinators.", func(r *kvstore.Metrics) any { return r.ServedWrites }},
 	{"forwards_total", "Calls forwarded to another member.", func(r *kvstore.Metrics) any { return r.Forwards }},
