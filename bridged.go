@@ -89,7 +89,7 @@ func (b dbInternals) ShareCall(ctx context.Context) bridge.SharedCall {
 }
 
 func (b dbInternals) Step(ctx context.Context, key string, step *coord.Step, updateValue func(Item) ([]byte, error), level Consistency) error {
-	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, updateValue)
+	_, err := b.db.update(ctx, &coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, updateValue)
 	return err
 }
 
@@ -111,5 +111,5 @@ func (b dbInternals) ReadBase(ctx context.Context, key string, level Consistency
 }
 
 func (b dbInternals) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
-	return b.db.mutateAndGet(ctx, &coord.Write{Key: key, Mutation: &m, StrictType: true}, level)
+	return b.db.mutateAndGet(ctx, &coord.Write{Key: key, StrictType: true}, &m, level)
 }

@@ -36,9 +36,9 @@ func (c *Client) Update(
 	}
 	if place != nil {
 		// The client cannot see a wait inside the node, but knows that an Update waits for its earlier ones of the key.
-		turns, isFirst := c.updateLimiter.addKeySemaphoreUser(key)
+		turns := c.updateLimiter.addKeySemaphoreUser(key)
 		defer c.updateLimiter.removeKeySemaphoreUser(turns)
-		if !isFirst {
+		if c.updateLimiter.hasOtherUsers(turns) {
 			place.Leave()
 			place = nil
 		}

@@ -43,7 +43,7 @@ func newUpdateLimiter() *updateLimiter {
 
 // acquire waits for a slot for an Update of key. If it succeeds, the caller must pass the result to release.
 func (l *updateLimiter) acquire(ctx context.Context, key string, deadline time.Time) (*perKeySemaphore, error) {
-	k, _ := l.addKeySemaphoreUser(key)
+	k := l.addKeySemaphoreUser(key)
 	err := k.slots.acquire(ctx, deadline)
 	if err != nil {
 		l.removeKeySemaphoreUser(k)
@@ -64,17 +64,23 @@ func (l *updateLimiter) release(k *perKeySemaphore) {
 	l.removeKeySemaphoreUser(k)
 }
 
-func (l *updateLimiter) addKeySemaphoreUser(key string) (k *perKeySemaphore, isFirst bool) {
+func (l *updateLimiter) addKeySemaphoreUser(key string) *perKeySemaphore {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	k = l.keys[key]
+	k := l.keys[key]
 	if k == nil {
 		k = l.unused.Get().(*perKeySemaphore)
 		k.key = strings.Clone(key) // The semaphore may outlive its first user.
 		l.keys[k.key] = k
 	}
 	k.users++
-	return k, k.users == 1
+	return k
+}
+
+func (l *updateLimiter) hasOtherUsers(k *perKeySemaphore) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return k.users > 1
 }
 
 func (l *updateLimiter) removeKeySemaphoreUser(k *perKeySemaphore) {

@@ -3,12 +3,17 @@
 package upgrade
 
 import (
+	"context"
 	"fmt"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/launch"
 )
 
 // testClient checks that a client explains why an old node cannot serve it, and works without that node.
@@ -46,4 +51,39 @@ func testSetSearch(t *testing.T, before, after build) {
 			require.Equal(t, want, got, "%s at %s", element, n.ID)
 		}
 	}
+}
+
+// A stuckContext blocks the call that asks for its deadline, which keeps that call under way.
+type stuckContext struct {
+	context.Context
+	asked func()
+}
+
+func (c stuckContext) Deadline() (time.Time, bool) {
+	c.asked()
+	<-c.Done()
+	return time.Time{}, false
+}
+
+// testRefusedClient checks that an old client treats the refusals of MaxCalls as an overload, within its retry budget.
+func testRefusedClient(t *testing.T, before, _ build) {
+	addr := launch.NewNodes(t, 1)[0].Addr
+	db, err := kvstore.Open("", &kvstore.Options{Listen: addr, Partitions: 64, MaxCalls: 1})
+	require.NoError(t, err)
+	defer db.Close()
+	require.NoError(t, db.Ready(t.Context()))
+	ctx, release := context.WithCancel(t.Context())
+	defer release()
+	asked := make(chan struct{})
+	go func() { _, _ = db.Put(stuckContext{ctx, sync.OnceFunc(func() { close(asked) })}, "held", nil) }()
+	<-asked
+
+	host := &node{Dir: t.TempDir(), ID: "host", Memory: 32 << 20}
+	host.start(t, before)
+	defer host.stop(t)
+	const calls = 300
+	retries := host.must(t, question{Do: "expect refusals", Key: "k", Value: addr, Delta: calls}).Count
+	require.Positive(t, retries)
+	require.Less(t, retries, int64(calls/2))
+	require.EqualValues(t, calls+retries, db.Metrics().RefusedCalls)
 }
