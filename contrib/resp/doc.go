@@ -43,6 +43,7 @@
 //	keyqueue.go     letting commands on one key share a write
 //	coalesce.go     batching messages to other nodes
 //	deadline.go     deadlines that commands share
+//	calllimit.go    letting the node refuse only the first call of a command
 //	memory.go       reserving memory for values and replies
 //	errors.go       error replies
 //	retries.go      keeping clients from repeating a command that took effect

@@ -73,6 +73,8 @@ func (q *keyQueues) runGroup(ctx context.Context, group []*keyWaiter) {
 	}
 	for _, r := range all {
 		r.ctx = shared
+		// The first request calls the node for all, and must not be refused if another one has begun.
+		all[0].hasCalledNode = all[0].hasCalledNode || r.hasCalledNode
 	}
 	runCombined(all)
 	for _, g := range group {

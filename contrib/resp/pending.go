@@ -219,7 +219,7 @@ func (u *atomicUpdate) run(level kvstore.Consistency, change func(kvstore.Item) 
 	u.step.Simple = !r.cmd.hasFlag(flagScript) && r.cmd.name != "exec"
 	for outcomeUnknown := false; ; {
 		r.releaseReadMemory()
-		err := r.server.node.Step(r.readMemoryReservation(), u.key, &u.step, change, level)
+		err := r.server.node.Step(r.nextCallContext(r.readMemoryReservation()), u.key, &u.step, change, level)
 		switch {
 		case err == nil:
 			return nil

@@ -57,6 +57,8 @@ type request struct {
 	clientCheckedAt time.Time
 	// typeByteSent is set if checkClientConnected has already sent the first byte of the reply.
 	typeByteSent bool
+	// hasCalledNode is set once the command has made a call to the node; see nextCallContext.
+	hasCalledNode bool
 }
 
 var requestPool = sync.Pool{New: func() any { return new(request) }}
@@ -76,9 +78,9 @@ func (r *request) free() {
 	requestPool.Put(r)
 }
 
-// subrequest returns a request for one key of a multi-key write.
+// subrequest returns a request for one key of a multi-key write, which admitParallelWrites must have admitted.
 func (r *request) subrequest(key string) *request {
-	return &request{conn: r.conn, cmd: r.cmd, key: key}
+	return &request{conn: r.conn, cmd: r.cmd, key: key, hasCalledNode: true}
 }
 
 // upperArg returns argument i in upper case, truncated to maxWordBytes.

@@ -66,10 +66,10 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 	lastRead := first.Item
 	for range maxAttempts {
 		if r.hasExpired(expires) {
-			return r.server.db.Delete(r.ctx, key, r.server.opts.Write, kvstore.Replaces(lastRead.Version))
+			return r.server.db.Delete(r.nextCallContext(r.ctx), key, r.server.opts.Write, kvstore.Replaces(lastRead.Version))
 		}
 		var stopped error
-		wrote, err := r.server.db.Update(r.ctx, key, func(it kvstore.Item) (data []byte, _ error) {
+		wrote, err := r.server.db.Update(r.nextCallContext(r.ctx), key, func(it kvstore.Item) (data []byte, _ error) {
 			var at time.Time
 			if lastRead.Found() && wasOverwritten(lastRead, it) {
 				stopped = errUnchanged
@@ -116,7 +116,7 @@ func wasOverwritten(before, after kvstore.Item) bool {
 // undoIfOverwritten deletes the result of an Update if a concurrent SET or DEL has replaced the value that the
 // Update read.
 func (r *request) undoIfOverwritten(lastRead, wrote kvstore.Item) error {
-	now, err := r.server.node.ReadBase(r.ctx, wrote.Key, r.server.opts.Write)
+	now, err := r.server.node.ReadBase(r.nextCallContext(r.ctx), wrote.Key, r.server.opts.Write)
 	if err != nil || !now.Found() || !wasOverwritten(lastRead, now) {
 		return err
 	}
@@ -124,7 +124,7 @@ func (r *request) undoIfOverwritten(lastRead, wrote kvstore.Item) error {
 		// The plain write has already superseded the value that Update wrote.
 		return nil
 	}
-	return r.server.db.Delete(r.ctx, wrote.Key, r.server.opts.Write, kvstore.Replaces(wrote.Version))
+	return r.server.db.Delete(r.nextCallContext(r.ctx), wrote.Key, r.server.opts.Write, kvstore.Replaces(wrote.Version))
 }
 
 // cleanUpAbortedUpdate cleans up after an aborted Update that may have written. Its value can remain as a
@@ -135,12 +135,13 @@ func (r *request) cleanUpAbortedUpdate(lastRead kvstore.Item) error {
 		// Delete nothing from a CRDT. Its siblings are merged, and each may contain changes that the others lack.
 		return nil
 	}
-	now, err := r.server.node.ReadBase(r.ctx, lastRead.Key, r.server.opts.Write)
+	now, err := r.server.node.ReadBase(r.nextCallContext(r.ctx), lastRead.Key, r.server.opts.Write)
 	for _, sibling := range now.Siblings() {
 		same := func(it kvstore.Item) bool { return it.Version.Equal(sibling.Version) }
 		// The value that Update wrote is the one that lastRead's version covers, but that lastRead does not list.
 		if lastRead.Version.After(sibling.Version) && lastRead.Siblings() != nil && !slices.ContainsFunc(lastRead.Siblings(), same) {
-			return r.server.db.Delete(r.ctx, lastRead.Key, r.server.opts.Write, kvstore.Replaces(sibling.Version))
+			ctx := r.nextCallContext(r.ctx)
+			return r.server.db.Delete(ctx, lastRead.Key, r.server.opts.Write, kvstore.Replaces(sibling.Version))
 		}
 	}
 	return err
@@ -180,7 +181,7 @@ func (r *request) mutateCRDT(key string, m crdt.Mutation, convert func(value) (c
 		}
 	}
 	for attempt := range maxAttempts {
-		it, err := r.server.node.Mutate(r.ctx, key, m, r.server.opts.Write)
+		it, err := r.server.node.Mutate(r.nextCallContext(r.ctx), key, m, r.server.opts.Write)
 		if !errors.Is(err, kvstore.ErrWrongType) || kvstore.OutcomeOf(err) != kvstore.NotApplied {
 			return valueOf(it), err
 		}

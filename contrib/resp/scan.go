@@ -99,7 +99,8 @@ func (r *request) forEachPage(q scanQuery, typeByte byte, visit func(kvstore.Pag
 	reached := from
 	// Skip string values, but fetch CRDT states, because an empty set must not be listed as a key.
 	withoutStrings := bridge.StatesOnly[kvstore.ScanOption]()
-	for page, err := range r.server.db.Pages(claim, from, r.server.opts.Read, kvstore.Prefix(prefix), withoutStrings) {
+	ctx := r.nextCallContext(claim)
+	for page, err := range r.server.db.Pages(ctx, from, r.server.opts.Read, kvstore.Prefix(prefix), withoutStrings) {
 		if err := cmp.Or(r.authorize(), caller.Conceal(err)); err != nil {
 			// Authorize each page, because the grant may be revoked during a long scan.
 			return err

@@ -196,7 +196,7 @@ func (c *setChange) readAndMutate() error {
 
 // deleteEmptyValue deletes the empty set v. Elements that were added after v was read survive.
 func (r *request) deleteEmptyValue(v value) error {
-	return r.server.db.Delete(r.ctx, r.key, r.server.opts.Write, kvstore.Replaces(v.Version))
+	return r.server.db.Delete(r.nextCallContext(r.ctx), r.key, r.server.opts.Write, kvstore.Replaces(v.Version))
 }
 
 // asSet returns v's set state, or ErrWrongType. A missing value counts as an empty set.

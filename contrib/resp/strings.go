@@ -53,6 +53,7 @@ func tryRunGetsAsBatch(rs []*request) bool {
 		for _, r := range rs {
 			r.dropReply()
 			r.err = nil
+			r.hasCalledNode = true
 		}
 	}
 	return fits
@@ -201,7 +202,7 @@ func (r *request) applySet(a setCommandArgs) error {
 	}
 	var replaces []kvstore.PutOption
 	if a.keepTTL || r.server.db.KeepsSiblings() {
-		it, err := r.server.node.ReadBase(r.readMemoryReservation(), r.key, r.server.opts.Write)
+		it, err := r.server.node.ReadBase(r.nextCallContext(r.readMemoryReservation()), r.key, r.server.opts.Write)
 		if err != nil {
 			return err
 		}
@@ -214,9 +215,9 @@ func (r *request) applySet(a setCommandArgs) error {
 		r.releaseReadMemory()
 	}
 	if r.hasExpired(a.expires) {
-		return r.server.db.Delete(r.ctx, r.key, r.server.opts.Write)
+		return r.server.db.Delete(r.nextCallContext(r.ctx), r.key, r.server.opts.Write)
 	}
-	_, err := r.server.db.Put(r.ctx, r.key, a.data, append(r.server.putOptions(a.expires), replaces...)...)
+	_, err := r.server.db.Put(r.nextCallContext(r.ctx), r.key, a.data, append(r.server.putOptions(a.expires), replaces...)...)
 	return err
 }
 
@@ -269,6 +270,9 @@ func mset(r *request) error {
 	}
 	r.answer(statusOK)
 	if !r.server.canBatchWrites(len(keys), bytes) {
+		if err := r.admitParallelWrites(); err != nil {
+			return err
+		}
 		return writeInParallel(len(keys), func(i int) error {
 			one := r.subrequest(keys[i])
 			one.execute(func(one *request) error { return one.applySet(setCommandArgs{data: last[one.key]}) })

@@ -113,7 +113,7 @@ func (r *request) loadValue(key string, level kvstore.Consistency) (v value, err
 
 // loadItem reads a key from the node without decoding its value. A missing key is not an error.
 func (r *request) loadItem(key string, level kvstore.Consistency) (kvstore.Item, error) {
-	it, err := r.server.db.Get(r.readMemoryReservation(), key, level)
+	it, err := r.server.db.Get(r.nextCallContext(r.readMemoryReservation()), key, level)
 	if errors.Is(err, kvstore.ErrNotFound) {
 		err = nil
 	}
@@ -126,7 +126,7 @@ func (r *request) loadForWrite(key string) (value, error) {
 	if r.pending != nil {
 		return r.pending.value, nil
 	}
-	it, err := r.server.node.ReadBase(r.readMemoryReservation(), key, r.server.opts.Write)
+	it, err := r.server.node.ReadBase(r.nextCallContext(r.readMemoryReservation()), key, r.server.opts.Write)
 	return valueOf(it), err
 }
 
@@ -158,7 +158,7 @@ func (r *request) forEachValue(keys []string, typeByte byte, each func(value) er
 			return err
 		}
 		ctx, cancel := context.WithTimeout(claim, r.server.timeout)
-		items, err := r.server.db.GetMany(ctx, some, r.readLevel())
+		items, err := r.server.db.GetMany(r.nextCallContext(ctx), some, r.readLevel())
 		cancel()
 		if claim.Short() {
 			continue
