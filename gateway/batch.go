@@ -151,14 +151,20 @@ func (s *ndjsonStream) sendItems(keys []string) error {
 }
 
 func (s *ndjsonStream) readItems(keys []string) ([]kvstore.Item, error) {
+	var ctx context.Context = &s.readClaim
+	if s.hasRead {
+		// MaxCalls may refuse only the first read. A later refusal would cut the response short.
+		ctx = run.ContinueCall(ctx)
+	}
+	s.hasRead = true
 	if s.storeTracksMemoryOfReads() {
-		return s.handler.kv.GetMany(&s.readClaim, keys, s.level)
+		return s.handler.kv.GetMany(ctx, keys, s.level)
 	}
 	s.readClaim.Hurry(false)
 	if err := s.readClaim.Reserve(&s.readClaim, run.Now().Add(s.handler.opts.Patience), len(keys)*assumedValueBytes); err != nil {
 		return nil, err
 	}
-	items, err := s.handler.kv.GetMany(&s.readClaim, keys, s.level)
+	items, err := s.handler.kv.GetMany(ctx, keys, s.level)
 	size := 0
 	for _, it := range items {
 		size += totalValueBytes(it)

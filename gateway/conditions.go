@@ -242,6 +242,8 @@ func (c *call) readAndWriteIfUnchanged(value []byte, level kvstore.Consistency) 
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
 		return kvstore.Version{}, err
 	}
+	// The read was admitted, so MaxCalls must not refuse the write.
+	c.ctx = run.ContinueCall(c.ctx)
 	for attempt := 1; c.satisfiesIfMatch(it) && c.satisfiesIfNoneMatch(it); attempt++ {
 		if attempt == 2 && c.isUpdateAtomicAt(level) {
 			// Concurrent Updates share a ballot, so they keep up with a busy key.

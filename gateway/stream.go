@@ -19,7 +19,8 @@ const disconnectProbeInterval = 250 * time.Millisecond
 // An ndjsonStream is a streaming response with one JSON value per line.
 type ndjsonStream struct {
 	*call
-	lines int // number of lines sent so far
+	lines   int  // number of lines sent so far
+	hasRead bool // whether a batch has read any of its keys
 
 	mu struct {
 		sync.Mutex      // held while writing
