@@ -80,6 +80,8 @@ func (b dbInternals) View() *cluster.View { return b.db.cluster.View() }
 
 func (b dbInternals) MaxValueBytes() int { return b.db.opts.MaxValueBytes }
 
+func (b dbInternals) AdmitSteps(ctx context.Context) error { return b.db.admitSteps(ctx) }
+
 func (b dbInternals) Hold() { b.db.cluster.BeginSendBatch() }
 
 func (b dbInternals) Release() { b.db.cluster.EndSendBatch() }

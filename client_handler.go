@@ -171,7 +171,7 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 		// Check that the cursor belongs to the scanned group, which clients up to version 0.6.0 do not do.
 		err := cursor.CheckKeyInScannedGroup(q.Key, string(q.Value))
 		if err == nil {
-			err = s.db.admitScan(ctx)
+			err = s.db.admitSteps(ctx)
 		}
 		if err != nil {
 			return newReply(Item{}, err)

@@ -78,7 +78,7 @@ func (r *request) free() {
 	requestPool.Put(r)
 }
 
-// subrequest returns a request for one key of a multi-key write, which admitParallelWrites must have admitted.
+// subrequest returns a request for one key of a multi-key write, which the node's AdmitSteps must have admitted.
 func (r *request) subrequest(key string) *request {
 	return &request{conn: r.conn, cmd: r.cmd, key: key, hasCalledNode: true}
 }

@@ -270,7 +270,7 @@ func mset(r *request) error {
 	}
 	r.answer(statusOK)
 	if !r.server.canBatchWrites(len(keys), bytes) {
-		if err := r.admitParallelWrites(); err != nil {
+		if err := r.server.node.AdmitSteps(r.ctx); err != nil {
 			return err
 		}
 		return writeInParallel(len(keys), func(i int) error {

@@ -37,6 +37,8 @@ type Node[Item, Level any] interface {
 	// Mutate applies m to the counter, set or map at key, and returns the result. Unlike DB.MutateAndGet, it fails
 	// with a type error if the key holds an empty value stored by Put.
 	Mutate(ctx context.Context, key string, m crdt.Mutation, level Level) (Item, error)
+	// AdmitSteps lets Options.MaxCalls refuse an operation as a whole. Its calls must then use ContinueCall.
+	AdmitSteps(ctx context.Context) error
 	// Hold delays the node's outgoing messages until Release, so that they share socket writes. See
 	// transport.Mux.Hold.
 	Hold()
