@@ -165,6 +165,16 @@ func (k *lockKey) nameWithSuffix(suffix string) string {
 	return k.name + suffix
 }
 
+// exceedsCallLimit reports whether a call was refused because of MaxCalls. Unlike a QuorumError, that does not suggest that the key
+// is unavailable, so it is no reason to proceed without the queue.
+func exceedsCallLimit(err error) bool {
+	if !errors.Is(err, kvstore.ErrOverloaded) {
+		return false
+	}
+	_, isQuorumError := errors.AsType[*kvstore.QuorumError](err)
+	return !isQuorumError
+}
+
 // conflictingItem returns the key's current item if err reports a failed write condition.
 func conflictingItem(err error) (kvstore.Item, bool) {
 	conflict, ok := errors.AsType[*kvstore.ConflictError](err)

@@ -113,21 +113,25 @@ func (o *overflowQueue) updateArrivalCounter(ctx context.Context, change func(ne
 }
 
 // deleteArrivalCounterIfIdle deletes the overflow queue's sequence counter if that queue has no waiters left. New callers
-// then join the front queue again. It returns false if it finds waiters.
-func (o *overflowQueue) deleteArrivalCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
+// then join the front queue again. It returns false if it finds waiters, or if MaxCalls refuses the search, which is
+// the only error.
+func (o *overflowQueue) deleteArrivalCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool, refusal error) {
 	next, _ := decodeArrivalCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
-		return true
+		return true, nil
 	}
 	_, last, err := o.findLastQueueSegment(ctx, 0, (next-1)/segmentSize)
+	if exceedsCallLimit(err) {
+		return false, err
+	}
 	if last.Found() {
-		return false
+		return false, nil
 	}
 	if err == nil {
 		err = o.lock.kv.Delete(ctx, o.arrivalCounterKey(), kvstore.IfUnchanged(counter.Version), kvstore.Strong)
 	}
 	newer, _ := conflictingItem(err)
-	return !newer.Found()
+	return !newer.Found(), nil
 }
 
 // findLastQueueSegment returns the index and contents of the last existing segment of the lock's wait queue with an

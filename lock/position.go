@@ -28,32 +28,37 @@ func newQueuePosition(k *lockKey) queuePosition {
 func (p *queuePosition) isInOverflowSegment() bool { return p.queue != p.front }
 
 // findEndOfQueue determines how many waiters are ahead of a new caller, and sets front.full if the caller must join
-// the overflow queue. A key that cannot be read counts as absent.
-func (p *queuePosition) findEndOfQueue(ctx context.Context) {
-	exists := p.front.readPosition(ctx)
+// the overflow queue. A key that cannot be read counts as absent. The only error is a refusal because of MaxCalls.
+func (p *queuePosition) findEndOfQueue(ctx context.Context) (refusal error) {
+	exists, refusal := p.front.readPosition(ctx)
 	if !exists || p.front.full || p.front.listed {
-		return
+		return refusal
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	counter, err := p.overflow.readArrivalCounter(ctx)
+	if exceedsCallLimit(err) {
+		return err
+	}
 	if err != nil {
 		// The read fails if the store is unavailable, or if the lock's name is too long to form the counter's key.
 		// In both cases, assume that nobody waits in the overflow queue.
-		return
+		return nil
 	}
 	next, _ := decodeArrivalCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
-		return
+		return nil
 	}
 	// Treat the front queue as full while the overflow queue has waiters, so that new callers do not overtake them.
 	p.front.full = true
 	if !p.front.mayHaveOverflow {
 		// The front queue was not seen to be nearly full, so the overflow queue's counter may be left over from
 		// waiters that died. Join the overflow queue only if it really has waiters.
-		idle := p.overflow.deleteArrivalCounterIfIdle(ctx, counter)
+		var idle bool
+		idle, refusal = p.overflow.deleteArrivalCounterIfIdle(ctx, counter)
 		p.front.full = !idle
 	}
+	return refusal
 }
 
 // moveToOverflow reserves a place at the end of the overflow queue, where callers wait when the lock's front queue
@@ -85,10 +90,11 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	if run.Pause(ctx, maxBackoff+jitter) != nil {
 		return
 	}
+	// If the queue's read is refused, the front queue still counts as full, and the caller tries again.
 	if kvstore.Retryable(err) || kvstore.OutcomeOf(err) == kvstore.Unknown {
-		p.findEndOfQueue(ctx)
+		_ = p.findEndOfQueue(ctx)
 	} else {
-		p.front.readPosition(ctx)
+		_, _ = p.front.readPosition(ctx)
 	}
 }
 
@@ -128,7 +134,7 @@ func (p *queuePosition) leave(ctx context.Context) {
 		if err != nil {
 			return // The queue's keys have TTLs, so the cleanup can be skipped.
 		}
-		idle := p.overflow.deleteArrivalCounterIfIdle(ctx, counter)
+		idle, _ := p.overflow.deleteArrivalCounterIfIdle(ctx, counter)
 		if idle {
 			p.front.deleteIfEmpty(ctx)
 			return

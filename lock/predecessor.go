@@ -37,6 +37,12 @@ func (c *contender) awaitEarlierWaiters(ctx context.Context) (shouldTryLock bool
 	q := c.queue
 	last := c.queueAhead
 	exists, err := c.findEarlierWaiters(ctx, frontIndex)
+	// The waiter does not renew its queue while its reads are refused, so that it cannot block those behind it.
+	for exceedsCallLimit(err) && c.backOff(ctx) == nil {
+		// The queue ahead may drain unobserved, which must not be mistaken for its expiry.
+		last.serving = false
+		exists, err = c.findEarlierWaiters(ctx, frontIndex)
+	}
 	if errors.Is(err, kvstore.ErrClosed) {
 		return true // Stop waiting. The next attempt to take the lock fails with ErrClosed too.
 	}

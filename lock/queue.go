@@ -206,16 +206,19 @@ func (q *queue) withReadTimeout(ctx context.Context) (context.Context, context.C
 }
 
 // readPosition reads the queue, updates the waiter's position, and reports whether the queue exists. A queue that
-// cannot be read counts as absent.
-func (q *queue) readPosition(ctx context.Context) (exists bool) {
+// cannot be read counts as absent. The only error is a refusal because of MaxCalls, which leaves the position unchanged.
+func (q *queue) readPosition(ctx context.Context) (exists bool, refusal error) {
 	ctx, cancel := q.withReadTimeout(ctx)
 	defer cancel()
 	it, err := q.lock.kv.Get(ctx, q.name, kvstore.Quorum)
+	if exceedsCallLimit(err) {
+		return false, err
+	}
 	if err != nil {
 		it = kvstore.Item{}
 	}
 	q.updatePosition(it)
-	return isQueue(it)
+	return isQueue(it), nil
 }
 
 // addOrRenewEntry adds the waiter to the queue if necessary, and renews the queue's TTL if the waiter is first.

@@ -101,7 +101,7 @@ func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	})
 	if stays() && watching.Err() == nil {
 		if err := c.backOff(ctx); err == nil {
-			q.readPosition(ctx)
+			_, _ = q.readPosition(ctx) // After a refusal, the caller polls again.
 		}
 	}
 	if q.waitersAhead < before {
