@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"math"
@@ -177,6 +178,17 @@ func sleepIfRetryable(ctx context.Context, err error, failures int) bool {
 	return kvstore.Retryable(err) && failures < maxLiveReadAttempts && run.Pause(ctx, liveReadRetryDelay) == nil
 }
 
+// retryWhileOverloaded repeats a call for as long as an overload refuses it, up to maxLiveReadAttempts times.
+func retryWhileOverloaded(ctx context.Context, call func() error) error {
+	for failures := 1; ; failures++ {
+		err := call()
+		refused := errors.Is(err, kvstore.ErrOverloaded) && kvstore.OutcomeOf(err) == kvstore.NotApplied
+		if !refused || !sleepIfRetryable(ctx, err, failures) {
+			return err
+		}
+	}
+}
+
 // scanCluster scans the cluster. After a transient error it resumes from the last key.
 func (c *archiveComparer) scanCluster(ctx context.Context) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
@@ -209,7 +221,11 @@ func (c *archiveComparer) scanCluster(ctx context.Context) iter.Seq2[kvstore.Ite
 // one. Once such a read has failed, it uses quorum reads instead.
 func (c *archiveComparer) readFromCluster(ctx context.Context, keys []string) ([]kvstore.Item, error) {
 	if !c.readAllFailed {
-		items, err := c.kv.GetMany(ctx, keys, kvstore.All)
+		var items []kvstore.Item
+		err := retryWhileOverloaded(ctx, func() (err error) {
+			items, err = c.kv.GetMany(ctx, keys, kvstore.All)
+			return err
+		})
 		if err == nil {
 			return items, nil
 		}

@@ -52,7 +52,7 @@ type Undone struct {
 // changed keys are reported as skipped. Use [Archive.UndoKeys] to revert them.
 //
 // Undo is not atomic. After an error it returns what it has done so far, and it is safe to repeat with the same
-// two times. It holds the names of the keys in memory.
+// two times. It holds the names of the keys in memory. It retries a call for 30 seconds if an overload refuses it.
 func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, scope kvstore.ScanOption) ([]Undone, error) {
 	return a.UndoKeys(ctx, kv, since, until, keysFromScanOption(scope))
 }
@@ -254,7 +254,11 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 	if !u.keys.contains(after.Key) {
 		return Skipped, "it is in a group, which only a group prefix selects", nil
 	}
-	now, err := u.kv.Get(ctx, after.Key, kvstore.Quorum)
+	var now kvstore.Item
+	err = retryWhileOverloaded(ctx, func() (err error) {
+		now, err = u.kv.Get(ctx, after.Key, kvstore.Quorum)
+		return err
+	})
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
 		return "", "", err
 	}
@@ -293,11 +297,14 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 		return Skipped, "it had several values", nil
 	case u.dryRun:
 		return action, "", nil
-	case action == Restored:
-		_, err = u.kv.Put(ctx, after.Key, before.Value, condition, kvstore.Strong, kvstore.ExpiresAt(before.Expires))
-	default:
-		err = u.kv.Delete(ctx, after.Key, condition, kvstore.Strong)
 	}
+	err = retryWhileOverloaded(ctx, func() error {
+		if action == Deleted {
+			return u.kv.Delete(ctx, after.Key, condition, kvstore.Strong)
+		}
+		_, err := u.kv.Put(ctx, after.Key, before.Value, condition, kvstore.Strong, kvstore.ExpiresAt(before.Expires))
+		return err
+	})
 	if conflict, ok := errors.AsType[*kvstore.ConflictError](err); ok && conflict.Refused {
 		return Skipped, changedSince, nil
 	}
