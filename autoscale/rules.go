@@ -62,12 +62,12 @@ func checkClusterStable(s kvstore.Status, want scalingStep) error {
 	return nil
 }
 
-// checkNotOverloaded returns an error if a member has lately refused writes. Refused writes cause little load, so the metrics
-// of an overloaded cluster can be below their bands.
+// checkNotOverloaded returns an error if a member has lately refused writes, or keeps refusing calls. Refusals cause little
+// load, so the metrics of an overloaded cluster can be below their bands.
 func checkNotOverloaded(s kvstore.Status) error {
 	for _, p := range s.Problems {
 		if p.Condition == "overloaded" {
-			return errors.New("the cluster is overloaded, and refuses writes")
+			return errors.New("the cluster is overloaded, and refuses calls")
 		}
 	}
 	return nil
