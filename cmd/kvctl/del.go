@@ -124,7 +124,7 @@ func (d *bulkDelete) forEachBatch(
 	var keys []string
 	size := 0
 	d.found = keyCount{}
-	locks := lockFinder{kv: d.remote, level: d.level}
+	locks := lockFinder{kv: d.remote, level: d.level, retrier: d.remote.newRetrier(d.out)}
 	defer locks.warn(notes)
 	for it, err := range d.selected.scan(ctx, d.remote, d.remote, notes, d.level, "", kvstore.KeysOnly) {
 		if err != nil {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -29,6 +30,7 @@ const (
 type lockFinder struct {
 	kv         kvstore.KV
 	level      kvstore.Consistency
+	retrier    retrier
 	candidates []kvstore.Item
 	locks      rediscopy.Tally
 
@@ -70,8 +72,7 @@ func (f *lockFinder) readAtLeast(ctx context.Context, n int) {
 		f.candidates = f.candidates[len(keys):]
 		f.readKeys += len(keys)
 		began := time.Now()
-		// A failed read costs only the warning, and must not stop the delete.
-		items, _ := f.kv.GetMany(ctx, keys, f.level)
+		items := f.read(ctx, keys)
 		f.readTime += time.Since(began)
 		for _, it := range items {
 			f.readBytes += len(it.Value)
@@ -82,6 +83,20 @@ func (f *lockFinder) readAtLeast(ctx context.Context, n int) {
 	}
 	f.unchecked += len(f.candidates)
 	f.candidates = nil
+}
+
+// read returns the items that it can read, and retries during an overload. A failed read costs only the warning, and must not
+// stop the delete.
+func (f *lockFinder) read(ctx context.Context, keys []string) []kvstore.Item {
+	for {
+		items, err := f.kv.GetMany(ctx, keys, f.level)
+		if !errors.Is(err, kvstore.ErrOverloaded) {
+			err = nil
+		}
+		if !f.retrier.waitToRetry(ctx, err) {
+			return items
+		}
+	}
 }
 
 func (f *lockFinder) warn(out *output) {

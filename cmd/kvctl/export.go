@@ -98,7 +98,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 			// The CSV header is written first, so find out now which columns it needs.
 			silent := &output{stdout: io.Discard, stderr: io.Discard}
 			e.contentColumns = hasCRDTs(selected.scan(ctx, r, r, silent, *level, ""))
-			e.groupColumn = selected.selectsKeyGroups() || (selected.prefix == "" && hasGroups(ctx, r, *level))
+			e.groupColumn = selected.selectsKeyGroups() || (selected.prefix == "" && hasGroups(ctx, r, silent, *level))
 		}
 		if name == "" || isStandardOutput(name) {
 			return e.write(out.stdout)

@@ -57,8 +57,8 @@ func keyToJSON(key string) records.Object {
 }
 
 // hasGroups reports whether any key belongs to a group. Errors are left for the caller's own scan to report.
-func hasGroups(ctx context.Context, kv kvstore.KV, level kvstore.Consistency) bool {
-	for it, err := range kv.Scan(ctx, level, kvstore.Prefix(groupMarker), kvstore.KeysOnly) {
+func hasGroups(ctx context.Context, r *remote, out *output, level kvstore.Consistency) bool {
+	for it, err := range r.newRetrier(out).scan(ctx, r, level, groupMarker, "", kvstore.KeysOnly) {
 		if _, _, ok := kvstore.SplitKey(it.Key); ok || (err != nil && !errors.Is(err, kvstore.ErrDataLoss)) {
 			return ok
 		}
