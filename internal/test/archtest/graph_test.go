@@ -144,7 +144,7 @@ var graph = map[string]edges{
 	// Above the root.
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport", "internal/bridge"), tests: []string{"gateway", "internal/test/sim", "kvtest", "lsm/vfs"}},
 	"admin":        {imports: []string{".", "report", "internal/base/activity", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/base/release", "internal/test/sim", "kvtest"}},
-	"backup":       {imports: part(".", "internal/base/filename", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"client", "kvtest"}},
+	"backup":       {imports: part(".", "internal/base/filename", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"client", "internal/test/sim", "kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/bridge", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "internal/base/settings", "internal/base/cursor", "internal/base/buffers", "internal/bridge", "internal/coord/keylock", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs", "replica", "ring"}, tests: []string{"admin", "client", "kvtest"}},
 	"lock":         {imports: []string{".", "internal/bridge", "client", "internal/coord", "internal/watch", "internal/base/errs", "internal/base/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
@@ -154,7 +154,7 @@ var graph = map[string]edges{
 	"internal/web/metrics":  {imports: []string{".", "internal/base/access", "internal/base/release", "internal/bridge", "internal/cluster"}},
 	"internal/web/itemjson": {imports: []string{".", "crdt"}},
 	"internal/pause":        {imports: []string{"internal/base/errs", "internal/base/run"}},
-	"kvtest":                {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/base/run", "internal/check"}, modules: []string{porcupine}},
+	"kvtest":                {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/base/run", "internal/check"}, tests: []string{"internal/test/sim"}, modules: []string{porcupine}},
 	"cmd/...":               {imports: []string{".", "admin", "backup", "client", "gateway", "lsm", "ring"}},
 	"examples/...":          {imports: []string{".", "admin", "autoscale", "client", "crdt", "gateway", "kvtest", "lock", "ring", "transport", "typed"}},
 
@@ -173,7 +173,7 @@ var graph = map[string]edges{
 	"internal/test/overload":       {tests: []string{".", "autoscale", "kvtest", "lock", "lsm/vfs", "ring"}},
 	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
-	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
+	"internal/test/sim":            {imports: part(".", "client", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
 	"internal/test/nodetest":       {tests: append([]string{"internal/web/itemjson"}, wholeNodes...)},
 	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/coord/owner", "internal/check", "internal/cluster", "internal/coord", "internal/repair/hints", "internal/base/pace", "internal/repair", "internal/repair/move", "internal/store", "lsm", "merkle", "topology")},
 }
