@@ -59,6 +59,24 @@ func TestQuickFailuresDoNotDisplaceSlowCalls(t *testing.T) {
 	require.Empty(t, log.Recent(now.Add(2*maxCallAge), nil))
 }
 
+func TestFloodOmitsOnlyItsOwnFailure(t *testing.T) {
+	var log SlowLog
+	var now time.Time
+	for range maxLoggedCalls {
+		require.False(t, log.IsFloodedWith("put", "overloaded", 0, now))
+		log.Add(report.SlowCall{Time: now, Call: "put", Error: "overloaded"})
+	}
+	require.True(t, log.IsFloodedWith("put", "overloaded", 0, now))
+	require.False(t, log.IsFloodedWith("put", "overloaded", time.Second, now), "slow calls have their own buffer")
+	require.False(t, log.IsFloodedWith("get", "overloaded", 0, now))
+	require.False(t, log.IsFloodedWith("put", "clock skew", 0, now))
+	require.False(t, log.IsFloodedWith("put", "overloaded", 0, now.Add(floodPeriod)))
+
+	log.Add(report.SlowCall{Time: now, Call: "put", Error: "clock skew"})
+	require.True(t, log.IsFloodedWith("put", "clock skew", 0, now), "a second flood is omitted too")
+	require.True(t, log.IsFloodedWith("put", "overloaded", 0, now))
+}
+
 func BenchmarkCount(b *testing.B) {
 	h := NewHotKeys()
 	for b.Loop() {

@@ -64,6 +64,11 @@ func (t *ScanTimer) RecordPage(ctx context.Context, s *Stopwatch, err error) {
 		return
 	}
 	t.rec.countFailedCall(ctx, took, err)
+	// A scan that already has an entry must update it, or the log would show it as successful.
+	if t.total.Logged == (activity.LoggedCall{}) && s.isPartOfFlood(t.total.Took, err) {
+		t.total = activity.ScanTotal{}
+		return
+	}
 	hasFailed := t.rec.failureKind(err) != nil
 	// A scan of all keys waits for members on every page, so only a page that is slow by itself points to one.
 	if hasFailed || !t.ReadsAllKeys() || took > activity.SlowAfter {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/report"
@@ -84,6 +85,9 @@ func (c *redisBatchContext) RecordCommand(key string, isWrite bool, queued time.
 		c.ended = true
 		c.took = c.watch.Elapsed()
 	}
+	if errors.Is(err, errs.TooManyCalls) {
+		return // Such a refusal counts only in Metrics.RefusedCalls, as it does for other callers.
+	}
 	s := c.watch
 	s.began = s.began.Add(-queued)
 	s.queued = queued
@@ -106,6 +110,9 @@ func (c *redisBatchContext) RecordCommand(key string, isWrite bool, queued time.
 	s.rec.recordLatency(s.call, s.level, took)
 	if c.watch.rec.isSlowOrFailed(took, err) {
 		s.rec.countFailedCall(c, took, err)
+		if s.isPartOfFlood(took, err) {
+			return
+		}
 		c.selectKeysForSlowCallLog()
 		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(key)}, append([]string{key}, c.keys...), err)
 	}

@@ -90,6 +90,9 @@ func (s *Stopwatch) RecordSingleKeyCall(ctx context.Context, key string, err err
 	s.rec.recordLatency(s.call, s.level, took)
 	if s.rec.isSlowOrFailed(took, err) {
 		s.rec.countFailedCall(ctx, took, err)
+		if s.isPartOfFlood(took, err) {
+			return
+		}
 		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(key)}, []string{key}, err)
 	}
 }
@@ -117,6 +120,9 @@ func (s *Stopwatch) RecordBatchCall(ctx context.Context, keys []string, failed [
 	shown := max(slices.IndexFunc(failed, func(err error) bool { return s.rec.failureKind(err) != nil }), 0)
 	if s.rec.isSlowOrFailed(took, failed[shown]) {
 		s.rec.countFailedCall(ctx, took, failed...)
+		if s.isPartOfFlood(took, failed[shown]) {
+			return
+		}
 		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.DisplayNameOfKey(keys[shown]), Keys: len(keys)}, keys, failed[shown])
 	}
 }
