@@ -32,6 +32,8 @@ type options struct {
 	released string
 	// launcher, if set, is the executable that starts each node.
 	launcher string
+	// maxCalls is Options.MaxCalls of each kvstore node.
+	maxCalls int
 	// saveAs is the path of the result files without their extension, built from -out and -label.
 	saveAs       string
 	perf, resume bool
@@ -71,6 +73,7 @@ func parseFlags(args []string) (o options) {
 	f.StringVar(&o.launcher, "launcher", "", "a `program` that gets each node's directory and executable, and execs the latter; see throttled.sh")
 	f.IntVar(&o.nodes, "nodes", 3, "nodes, one process each")
 	f.IntVar(&o.callers, "callers", 64, "callers in all, spread over the nodes")
+	f.IntVar(&o.maxCalls, "max-calls", 0, "Options.MaxCalls of each kvstore node; default no limit")
 	f.IntVar(&o.keys, "keys", 0, "keys of 16 bytes; default 100000, 20000 for calls and redis, 2000000 for sustained")
 	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
@@ -152,8 +155,12 @@ func run(ctx context.Context, o options) (tables string, err error) {
 
 // describeSettings returns a description of the benchmark's parameters and platform.
 func (o options) describeSettings() string {
-	return fmt.Sprintf("Suite %s: %d nodes, N=3, %d callers in all, keys 16 B, values %d B, %d keys, "+
+	limit := ""
+	if o.maxCalls > 0 {
+		limit = fmt.Sprintf(", MaxCalls %d", o.maxCalls)
+	}
+	return fmt.Sprintf("Suite %s: %d nodes, N=3%s, %d callers in all, keys 16 B, values %d B, %d keys, "+
 		"%v measured after %v, deadline %v, sync interval %v where unsynced. %s, %s/%s, %d CPUs.",
-		o.suite, o.nodes, o.callers, o.valueBytes, o.keys, o.time, o.warm, o.deadline, o.syncInterval,
+		o.suite, o.nodes, limit, o.callers, o.valueBytes, o.keys, o.time, o.warm, o.deadline, o.syncInterval,
 		runtime.Version(), runtime.GOOS, runtime.GOARCH, runtime.NumCPU())
 }

@@ -45,6 +45,8 @@ type nodeConfig struct {
 	ValueBytes int
 	// MemoryBytes is the memory budget of a kvstore node. Zero means its default.
 	MemoryBytes int64
+	// MaxCalls is the option of that name of a kvstore node.
+	MaxCalls int
 	// Joins makes the node join the existing cluster at Seeds instead of bootstrapping one.
 	Joins bool
 	// SideBySide is set if other clusters run on the same machine. They can occupy the CPU for seconds, which must

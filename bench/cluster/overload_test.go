@@ -28,6 +28,16 @@ func TestOverloadSavesItsStepsAndChart(t *testing.T) {
 	require.Contains(t, string(chart), ">kvstore, ")
 }
 
+func TestOverloadRefusesBeyondMaxCalls(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"kvstore", "resp-any"} {
+		results, err := brief(t, t.TempDir(), "-suite", "overload", "-systems", name, "-callers", "12", "-time", "100ms", "-max-calls", "1")
+		require.NoError(t, err)
+		require.Contains(t, results[0].Setting, "MaxCalls 1,")
+		require.Contains(t, results[0].AnError, "MaxCalls", name)
+	}
+}
+
 func TestOfferedRateIgnoresFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const step = 2 * time.Second

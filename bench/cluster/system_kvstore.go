@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"reflect"
 	"slices"
 	"time"
 
@@ -47,6 +48,10 @@ func openKV(listen func(nodeConfig, *kvstore.DB) error) func(nodeConfig) (node, 
 		}
 		if c.Every > 0 {
 			o.Sync = kvstore.SyncEvery(c.Every)
+		}
+		// The field is set by name, because this file must also compile against releases that lack it.
+		if field := reflect.ValueOf(o).Elem().FieldByName("MaxCalls"); field.IsValid() {
+			field.SetInt(int64(c.MaxCalls))
 		}
 		db, err := kvstore.Open(c.Dir, o)
 		if err == nil && listen != nil {
