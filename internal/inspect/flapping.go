@@ -55,7 +55,8 @@ var faultTexts = [...]struct{ summary, advice string }{
 		"check its network, and whether its process is paused"},
 	refusedWrites: {"keeps rejecting writes", "%[1]s has stopped taking writes %[2]s; " +
 		"enlarge its volume if that fills up, or else check its disk"},
-	slowDisk:       {"keeps having a slow disk", "the disk of %[1]s became slow %[2]s; check what else uses that disk, and its limits"},
+	slowDisk: {"keeps having a slow disk", "the disk of %[1]s became slow %[2]s; " +
+		"check what else uses that disk, and its limits, and whether the CPU was saturated"},
 	damaged:        {"keeps losing data", "%[1]s has found damaged data %[2]s; check its disk, and replace that if it is failing"},
 	coldDirMissing: {"keeps losing its cold directory", "the cold directory of %[1]s went missing %[2]s; check the mount of that volume"},
 	wrongClock:     {"keeps having a wrong clock", "the clock of %[1]s went wrong %[2]s; check what sets the time on its machine"},

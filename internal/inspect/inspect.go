@@ -36,6 +36,7 @@ type Inspector struct {
 	pastGrace atomic.Pointer[[]condition.Condition]
 	history   history
 	absence   absenceTracker
+	cpu       cpuHistory
 	// certificateProblem is nil unless a certificate is due for renewal.
 	certificateProblem atomic.Pointer[condition.Condition]
 }
@@ -48,6 +49,9 @@ func New(
 	in.usageReaders = run.NewSemaphore(maxUsageReaders)
 	in.absence.mu.wasAway = st.Self.Starts > 1
 	in.absence.mu.lastAbsent = in.started
+	if _, isKnown := run.CPUTime(); isKnown && !g.NoCPU {
+		in.cpu.meter = run.NewIdleMeter()
+	}
 	cl.HandleLongRunning(opReports, in.serveReport)
 	cl.HandleBroadcast(replica.OpCondition, in.encodeStatusReply)
 	cl.HandleBroadcast(replica.OpExplain, in.encodeKeyReport)

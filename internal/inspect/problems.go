@@ -50,12 +50,21 @@ func (in *Inspector) ServingProblems(notReady error) (all []condition.Condition)
 	all = append(all, in.stallReports()...)
 	all = append(all, in.refusalReports()...)
 	if f := in.gauges.Failures.LastMinute(); f.FailedCalls >= minFailedCalls && f.FailedKeys*keysPerFailure >= f.Keys {
-		advice := wording.Errorf("calls are failing: %d in the last minute at this node; {DB.SlowCalls|'kvctl slow'} shows why", f.FailedCalls)
-		c := condition.NewWarning(callsFailing, "calls are failing", "calls have stopped failing", advice)
-		c.Summary = "calls are failing at this node"
-		all = append(all, c.WithUrgency(condition.Advised))
+		all = append(all, failingCallsProblem(f.FailedCalls, in.CPUShortage()))
 	}
 	return append(all, in.slowCallProblems(v)...)
+}
+
+// failingCallsProblem returns the warning that calls have failed. cpuShortage is the result of CPUShortage.
+func failingCallsProblem(failedCalls uint64, cpuShortage error) condition.Condition {
+	remedy := wording.Errorf("{DB.SlowCalls|'kvctl slow'} shows why")
+	if cpuShortage != nil {
+		remedy = wording.Errorf("%w; {DB.SlowCalls|'kvctl slow'} shows any other cause", cpuShortage)
+	}
+	advice := fmt.Errorf("calls are failing: %d in the last minute at this node; %w", failedCalls, remedy)
+	c := condition.NewWarning(callsFailing, "calls are failing", "calls have stopped failing", advice)
+	c.Summary = "calls are failing at this node"
+	return c.WithUrgency(condition.Advised)
 }
 
 // rebuildingProblem returns the warning that this node has lost data in the given number of partitions.
@@ -94,6 +103,8 @@ type ClusterHealth struct {
 	// Changing is set during a membership change. Waiting says what blocks that change, if anything.
 	Changing bool
 	Waiting  string
+	// CPUShortage is the result of Inspector.CPUShortage.
+	CPUShortage error
 }
 
 // Problems returns the problems with quorums, members and the membership. known holds the members' own problems.
@@ -226,7 +237,8 @@ func (h *ClusterHealth) laggingMemberProblems(rebuilding []condition.Condition) 
 			continue
 		}
 		if n.Degraded {
-			all = append(all, SlowDiskProblem(n.ID))
+			wal := slowWAL{memberID: n.ID, isLocal: n.Local(), reportsCPU: m.reportsSaturatedCPU(), ownShortage: h.CPUShortage}
+			all = append(all, wal.problem())
 		}
 		isRebuilding := slices.ContainsFunc(rebuilding, func(c condition.Condition) bool { return c.Member == n.ID })
 		if m.Lacking > 0 && !isRebuilding && !h.Changing {

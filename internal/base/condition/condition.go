@@ -20,6 +20,8 @@ type Condition struct {
 	Begin, End string
 	// Summary is the condition's headline in the status, if that should say more than Begin.
 	Summary string
+	// LogMessage, if set, is logged instead of Begin. Unlike Begin, it may change while the condition lasts.
+	LogMessage string
 	// LogAttrs are added to the line that logs Begin.
 	LogAttrs []any
 	// Resource names the resource of a condition that is about a limit.

@@ -1,6 +1,7 @@
 package condition
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"regexp"
@@ -113,7 +114,7 @@ func (l *Log) markConditionPresent(now time.Time, e *conditionHistory) {
 	e.open.loggedAt = now
 	e.open.level = level
 	e.open.advice = advice
-	l.write(e, level, e.latest.Begin, append([]any{"advice", advice}, e.latest.LogAttrs...)...)
+	l.write(e, level, cmp.Or(e.latest.LogMessage, e.latest.Begin), append([]any{"advice", advice}, e.latest.LogAttrs...)...)
 }
 
 // numberPattern matches counts, sizes and durations, but not the digits in a name such as n1.

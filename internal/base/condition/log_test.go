@@ -42,6 +42,20 @@ func TestLevelRisesAfterGracePeriod(t *testing.T) {
 	require.Contains(t, lines[2], `INFO msg="kvstore: n1 is up" condition=down member=n1 duration=10m0s`)
 }
 
+func TestNewLogMessageContinuesTheCondition(t *testing.T) {
+	lines := observeDay(func(second int) (Condition, bool) {
+		c := down
+		if second >= 100 {
+			c.LogMessage = "n1 is paused"
+			c.Advice = errors.New("resume it")
+		}
+		return c, second < 600
+	})
+	require.Len(t, lines, 3)
+	require.Contains(t, lines[1], `WARN msg="kvstore: n1 is paused" condition=down`)
+	require.Contains(t, lines[2], "duration=10m0s")
+}
+
 func TestFlappingIsOneEpisode(t *testing.T) {
 	for _, period := range []int{2, 30, 100, 1000} {
 		lines := observeDay(func(second int) (Condition, bool) { return down, second < 80000 && second%period < period/2 })

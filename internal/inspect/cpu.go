@@ -1,0 +1,139 @@
+package inspect
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/wording"
+)
+
+const (
+	// cpuBlamedFor is the period in which a saturated CPU explains a problem. It outlasts the problems that count the
+	// last minute, so that their advice stays the same when an overload pauses.
+	cpuBlamedFor = 90 * time.Second
+	// checksPerSaturation keeps a short peak from being blamed afterwards: one in so many checks must have found saturation.
+	checksPerSaturation = 16
+	// saturatedCoreDelay is the average wait for a core at which a busy CPU counts as saturated despite some idle time.
+	saturatedCoreDelay = 10 * time.Millisecond
+	// cpuSaturatedText is how the members recognise a saturated CPU in each other's advice, so it must not change.
+	cpuSaturatedText = "its CPU has been saturated"
+)
+
+// A cpuHistory remembers the recent status checks at which this node's CPU was saturated.
+type cpuHistory struct {
+	// meter is nil if CPU time is not measured. It is not the throttle's meter, whose frequent samples see a CPU quota's
+	// pauses as idle time.
+	meter *run.IdleMeter
+
+	mu struct {
+		sync.Mutex
+		saturatedAt []time.Time
+	}
+}
+
+// check records whether the CPU has been saturated since the last check.
+func (h *cpuHistory) check(now time.Time) {
+	if h.meter == nil {
+		return
+	}
+	var load pace.NodeLoad
+	load.Cores, load.IdleCores = h.meter.Read()
+	load.CoreDelay = h.meter.SchedulingDelay()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.mu.saturatedAt = slices.DeleteFunc(h.mu.saturatedAt, func(t time.Time) bool { return now.Sub(t) > maxCauseAge })
+	if lacksCPU(load) {
+		h.mu.saturatedAt = append(h.mu.saturatedAt, now)
+	}
+}
+
+// lacksCPU reports whether the CPU was saturated between two checks. The idle time alone would miss an overload that began
+// between them, although its first calls have already failed. The waits alone would mislead too, because a slow disk wakes
+// many callers at once.
+func lacksCPU(load pace.NodeLoad) bool {
+	isBusy := load.IdleCores < load.Cores/2
+	return load.IsCPUSaturated() || (isBusy && load.CoreDelay >= saturatedCoreDelay)
+}
+
+// isCPUToBlame reports whether the CPU is saturated, or was for a significant part of the period before now.
+func isCPUToBlame(saturatedAt []time.Time, now time.Time, period time.Duration) bool {
+	var saturated time.Duration
+	for _, t := range saturatedAt {
+		switch age := now.Sub(t); {
+		case age < 2*statusCheckInterval:
+			return true
+		case age < period:
+			saturated += statusCheckInterval
+		}
+	}
+	return saturated*checksPerSaturation >= period
+}
+
+// CPUShortage returns the advice for this node's CPU if that has lately been saturated, and otherwise nil.
+func (in *Inspector) CPUShortage() error { return in.cpuShortageWithin(cpuBlamedFor) }
+
+func (in *Inspector) cpuShortageWithin(period time.Duration) error {
+	in.cpu.mu.Lock()
+	defer in.cpu.mu.Unlock()
+	if !isCPUToBlame(in.cpu.mu.saturatedAt, run.Now(), period) {
+		return nil
+	}
+	return saturatedCPUAdvice(in.life.CallLimit != nil)
+}
+
+func saturatedCPUAdvice(hasCallLimit bool) error {
+	if hasCallLimit {
+		return errors.New(cpuSaturatedText + "; add cores or nodes")
+	}
+	return wording.Errorf(cpuSaturatedText + "; set {Options.MaxCalls|--max-calls} to refuse excess calls, and add cores or nodes")
+}
+
+// reportsSaturatedCPU reports whether one of the problems that another member has relayed names its CPU.
+func (c *MemberStatus) reportsSaturatedCPU() bool {
+	return slices.ContainsFunc(c.Problems, func(p condition.Condition) bool { return strings.Contains(p.Advice.Error(), cpuSaturatedText) })
+}
+
+// A slowWAL holds what this node knows about a member whose write-ahead log is slow.
+type slowWAL struct {
+	memberID string
+	isLocal  bool
+	// reportsCPU is set if the member, which is not this node, has said that its CPU is saturated.
+	reportsCPU bool
+	// ownShortage is the result of this node's CPUShortage.
+	ownShortage error
+}
+
+// problem returns the warning "slow-disk", and blames the CPU if that may be the cause. A sync is timed until its
+// goroutine runs again, so it also seems slow if that goroutine waits for a core.
+func (w slowWAL) problem() condition.Condition {
+	c := SlowDiskProblem(w.memberID)
+	var cause error
+	switch {
+	case w.isLocal && w.ownShortage != nil:
+		cause = w.ownShortage
+		c.Summary = w.memberID + " is slow: " + cpuSaturatedText
+	case w.reportsCPU:
+		cause = errors.New(cpuSaturatedText + "; add cores or nodes")
+		c.Summary = w.memberID + " is slow: " + cpuSaturatedText
+	case w.ownShortage != nil:
+		// The members usually share the load, but gossip does not carry their CPU usage.
+		cause = fmt.Errorf("it may lack CPU time like this node: %w", w.ownShortage)
+		c.Summary = w.memberID + " is slow: its CPU may be saturated"
+	case w.isLocal:
+		return c
+	default:
+		c.Advice = fmt.Errorf("%w, or whether its CPU is saturated", c.Advice)
+		return c
+	}
+	c.Advice = fmt.Errorf("%s is slow: its write-ahead log takes over 100ms to sync; %w; if it stays slow, check its disk", w.memberID, cause)
+	c.LogMessage = c.Summary
+	c.End = w.memberID + " is no longer slow"
+	return c
+}

@@ -1,0 +1,94 @@
+package inspect
+
+import (
+	"encoding/json"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/wording"
+)
+
+func TestWhenTheCPUIsSaturated(t *testing.T) {
+	for _, test := range []struct {
+		name string
+		load pace.NodeLoad
+		want bool
+	}{
+		{"unknown", pace.NodeLoad{}, false},
+		{"busy", pace.NodeLoad{Cores: 8, IdleCores: 1, CoreDelay: time.Millisecond}, false},
+		{"no idle core", pace.NodeLoad{Cores: 8, IdleCores: 0.2}, true},
+		{"half of a quota", pace.NodeLoad{Cores: 0.25, IdleCores: 0.12}, false},
+		{"all of a quota", pace.NodeLoad{Cores: 0.25, IdleCores: 0.01}, true},
+		{"an overload has just begun", pace.NodeLoad{Cores: 2, IdleCores: 0.6, CoreDelay: 50 * time.Millisecond}, true},
+		{"bursts after slow syncs", pace.NodeLoad{Cores: 2, IdleCores: 1.5, CoreDelay: 50 * time.Millisecond}, false},
+	} {
+		require.Equal(t, test.want, lacksCPU(test.load), test.name)
+	}
+}
+
+func TestWhenTheCPUIsToBlame(t *testing.T) {
+	for _, test := range []struct {
+		name       string
+		secondsAgo []int
+		period     time.Duration
+		want       bool
+	}{
+		{"never saturated", nil, cpuBlamedFor, false},
+		{"saturated now", []int{2}, cpuBlamedFor, true},
+		{"an earlier peak", []int{10}, cpuBlamedFor, false},
+		{"a pause in an overload", []int{23, 20}, cpuBlamedFor, true},
+		{"its failures are about to expire", []int{69, 66}, cpuBlamedFor, true},
+		{"long ago", []int{106, 103, 100}, cpuBlamedFor, false},
+		{"too short to explain slow minutes", []int{26, 23, 20}, maxCauseAge, false},
+		{"long enough for them", []int{118, 115, 112, 109, 106, 103, 100}, maxCauseAge, true},
+	} {
+		now := time.Unix(1000, 0)
+		var saturatedAt []time.Time
+		for _, s := range test.secondsAgo {
+			saturatedAt = append(saturatedAt, now.Add(-time.Duration(s)*time.Second))
+		}
+		require.Equal(t, test.want, isCPUToBlame(saturatedAt, now, test.period), test.name)
+	}
+}
+
+func TestWhatIsBlamedForASlowWAL(t *testing.T) {
+	unlimited := saturatedCPUAdvice(false)
+	for _, test := range []struct {
+		wal                  slowWAL
+		summary, says, omits string
+	}{
+		{slowWAL{isLocal: true}, "its writes wait for its disk", "the disk of n2 is slow", "CPU"},
+		{slowWAL{isLocal: true, ownShortage: unlimited}, "its CPU has been saturated", "set --max-calls", "the disk of"},
+		{slowWAL{isLocal: true, ownShortage: saturatedCPUAdvice(true)}, "its CPU has been saturated", "add cores", "max-calls"},
+		{slowWAL{}, "its writes wait for its disk", "or whether its CPU is saturated", "max-calls"},
+		{slowWAL{ownShortage: unlimited}, "its CPU may be saturated", "set --max-calls", "the disk of"},
+		{slowWAL{reportsCPU: true}, "its CPU has been saturated", "add cores", "the disk of"},
+	} {
+		test.wal.memberID = "n2"
+		c := test.wal.problem()
+		require.Equal(t, "n2 is slow: "+test.summary, c.Summary)
+		require.Contains(t, wording.Kvctl.Tell(c.Advice), test.says)
+		require.NotContains(t, wording.Kvctl.Tell(c.Advice), test.omits)
+		require.Equal(t, test.wal.ownShortage != nil || test.wal.reportsCPU, c.LogMessage == c.Summary)
+
+		plain := SlowDiskProblem("n2")
+		require.True(t, c.IsSameAs(plain), "another cause must not restart the grace period")
+		require.Equal(t, []any{plain.Name, plain.Level, plain.Grace, plain.Urgency}, []any{c.Name, c.Level, c.Grace, c.Urgency})
+	}
+}
+
+func TestFailingCallsNameASaturatedCPUToOtherMembers(t *testing.T) {
+	relay := func(cpuShortage error) *MemberStatus {
+		c := failingCallsProblem(7, cpuShortage)
+		encoded, err := json.Marshal([]relayedProblem{{Name: c.Name, Advice: wording.Go.Tell(c.Advice)}})
+		require.NoError(t, err)
+		return &MemberStatus{Problems: decodeRelayedProblems("n2", encoded)}
+	}
+	require.False(t, relay(nil).reportsSaturatedCPU())
+	saturated := relay(saturatedCPUAdvice(false))
+	require.True(t, saturated.reportsSaturatedCPU())
+	require.ErrorContains(t, saturated.Problems[0].Advice, "set Options.MaxCalls")
+}
