@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/condition"
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/wording"
 )
@@ -20,6 +19,11 @@ const (
 	cpuBlamedFor = 90 * time.Second
 	// checksPerSaturation keeps a short peak from being blamed afterwards: one in so many checks must have found saturation.
 	checksPerSaturation = 16
+	// cpuSampleTime is how long before each status check the CPU is measured. The average since the last check would hide
+	// an overload that began a second ago, although its first calls have already failed.
+	cpuSampleTime = time.Second
+	// minIdleShare is the share of the cores that must be idle for the CPU not to count as saturated.
+	minIdleShare = 1.0 / 16
 	// saturatedCoreDelay is the average wait for a core at which a busy CPU counts as saturated despite some idle time.
 	saturatedCoreDelay = 10 * time.Millisecond
 	// cpuSaturatedText is how the members recognise a saturated CPU in each other's advice, so it must not change.
@@ -38,28 +42,39 @@ type cpuHistory struct {
 	}
 }
 
-// check records whether the CPU has been saturated since the last check.
+// sleepAndBeginCPUSample waits until it is time to measure the CPU for a status check that is due after d. It returns the
+// time that is left. That is negative if the check is overdue, so that a pause of the process is still noticed.
+func (in *Inspector) sleepAndBeginCPUSample(d time.Duration) (left time.Duration) {
+	if in.cpu.meter == nil || d <= cpuSampleTime {
+		return d
+	}
+	due := run.Now().Add(d)
+	if in.life.SleepUnlessStopped(d - cpuSampleTime) {
+		in.cpu.meter.Read()
+	}
+	return due.Sub(run.Now())
+}
+
+// check ends a sample, and records whether the CPU was saturated during it.
 func (h *cpuHistory) check(now time.Time) {
 	if h.meter == nil {
 		return
 	}
-	var load pace.NodeLoad
-	load.Cores, load.IdleCores = h.meter.Read()
-	load.CoreDelay = h.meter.SchedulingDelay()
+	cores, idleCores := h.meter.Read()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.mu.saturatedAt = slices.DeleteFunc(h.mu.saturatedAt, func(t time.Time) bool { return now.Sub(t) > maxCauseAge })
-	if lacksCPU(load) {
+	if lacksCPU(cores, idleCores, h.meter.SchedulingDelay()) {
 		h.mu.saturatedAt = append(h.mu.saturatedAt, now)
 	}
 }
 
-// lacksCPU reports whether the CPU was saturated between two checks. The idle time alone would miss an overload that began
-// between them, although its first calls have already failed. The waits alone would mislead too, because a slow disk wakes
-// many callers at once.
-func lacksCPU(load pace.NodeLoad) bool {
-	isBusy := load.IdleCores < load.Cores/2
-	return load.IsCPUSaturated() || (isBusy && load.CoreDelay >= saturatedCoreDelay)
+// lacksCPU reports whether a sample shows a saturated CPU. The idle time alone would miss an overload that began within the
+// sample, and is inexact under a CPU quota. The wait for a core alone would mislead too, because a slow disk wakes many
+// callers at once.
+func lacksCPU(cores, idleCores float64, coreDelay time.Duration) bool {
+	isBusy := idleCores < cores/2
+	return idleCores < minIdleShare*cores || (isBusy && coreDelay >= saturatedCoreDelay)
 }
 
 // isCPUToBlame reports whether the CPU is saturated, or was for a significant part of the period before now.

@@ -7,25 +7,25 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/wording"
 )
 
 func TestWhenTheCPUIsSaturated(t *testing.T) {
 	for _, test := range []struct {
-		name string
-		load pace.NodeLoad
-		want bool
+		name             string
+		cores, idleCores float64
+		coreDelay        time.Duration
+		want             bool
 	}{
-		{"unknown", pace.NodeLoad{}, false},
-		{"busy", pace.NodeLoad{Cores: 8, IdleCores: 1, CoreDelay: time.Millisecond}, false},
-		{"no idle core", pace.NodeLoad{Cores: 8, IdleCores: 0.2}, true},
-		{"half of a quota", pace.NodeLoad{Cores: 0.25, IdleCores: 0.12}, false},
-		{"all of a quota", pace.NodeLoad{Cores: 0.25, IdleCores: 0.01}, true},
-		{"an overload has just begun", pace.NodeLoad{Cores: 2, IdleCores: 0.6, CoreDelay: 50 * time.Millisecond}, true},
-		{"bursts after slow syncs", pace.NodeLoad{Cores: 2, IdleCores: 1.5, CoreDelay: 50 * time.Millisecond}, false},
+		{"busy", 8, 1, time.Millisecond, false},
+		{"no idle core", 8, 0.2, 0, true},
+		{"half of a quota", 0.25, 0.12, 0, false},
+		{"all of a quota", 0.25, 0.01, 0, true},
+		{"all of a quota, but for a missed period", 0.25, 0.025, 200 * time.Millisecond, true},
+		{"an overload has just begun", 2, 0.6, 50 * time.Millisecond, true},
+		{"bursts after slow syncs", 2, 1.5, 50 * time.Millisecond, false},
 	} {
-		require.Equal(t, test.want, lacksCPU(test.load), test.name)
+		require.Equal(t, test.want, lacksCPU(test.cores, test.idleCores, test.coreDelay), test.name)
 	}
 }
 

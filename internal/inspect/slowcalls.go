@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -54,14 +53,13 @@ func (in *Inspector) slowCallProblems(v *cluster.View) []condition.Condition {
 	if waitedFor != "" {
 		cause = ", mostly waiting for " + waitedFor
 	}
-	remedy := errors.New("check that disk, member or link")
-	if shortage := in.cpuShortageWithin(maxCauseAge); shortage != nil {
-		remedy = fmt.Errorf("%w; if calls stay slow, %w", shortage, remedy)
-	}
 	advice := wording.Errorf("calls are slow: %d %% in the last minutes at this node took over %v%s%s; "+
-		"%w, and see {DB.SlowCalls|'kvctl slow'} for the calls",
+		"check that disk, member or link, and see {DB.SlowCalls|'kvctl slow'} for the calls",
 		min(max(100*counts.SlowKeys/max(counts.Keys, 1), 1), 100), in.gauges.SlowShare.Limit(true).Round(50*time.Millisecond),
-		cause, in.describeSlowLinks(v), remedy)
+		cause, in.describeSlowLinks(v))
+	if shortage := in.cpuShortageWithin(maxCauseAge); shortage != nil {
+		advice = fmt.Errorf("%w. The likelier cause is this node: %w", advice, shortage)
+	}
 	c := condition.NewWarning(callsSlow, "calls are slow", "calls are no longer slow", advice)
 	c.Summary = "calls are slow at this node"
 	return []condition.Condition{c.WithUrgency(condition.Listed)}
