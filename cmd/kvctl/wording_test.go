@@ -27,7 +27,8 @@ var onlyForGo = []string{
 	"Open without a directory", "lsm: Close waits", "an Ingest whose", "iter.Pull2", "TLS.VerifyConnection wants", "Terms.Expect",
 	"unknown level %q", "what Update wrote", "MergeFunc(nil)", "Update replaces", "no seeds;", "Options.Connections",
 	"where the cluster has no member", "its name is %q", "Options.TLS has no", "Options.BufferBytes", "kvstore.Mergeable",
-	"TLS for HTTP would", "RequireCertificate would", "FromEnv needs", "only kvctl reads",
+	"TLS for HTTP would", "RequireCertificate would", "FromEnv needs", "only kvctl reads", "/client/calllimit.go",
+	"Options.MaxCalls is %d",
 }
 
 // goName matches what is qualified, in camel case, or a field or method with a capital within a sentence.

@@ -109,6 +109,15 @@ groups:
           summary: "Over 1 % of the writes at {{ $labels.instance }} fail"
           description: "Look for dead members and full volumes."
 
+      # MaxCalls refuses a call before it counts as made or as failed.
+      - alert: KvstoreCallsRefused
+        expr: rate(kvstore_calls_refused_total[5m]) / (rate(kvstore_reads_total[5m]) + rate(kvstore_writes_total[5m])) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses over 1 % of its calls"
+          description: "Add cores or nodes, or raise MaxCalls if the CPU and the disks have capacity left."
+
       - alert: KvstoreCallsSlow
         expr: histogram_quantile(0.99, sum by (job, instance, call, le) (rate(kvstore_call_duration_seconds_bucket{call=~"get|put|delete"}[5m]))) > 0.25
         for: 10m

@@ -68,9 +68,11 @@ tests:
       - {series: 'kvstore_call_duration_seconds_bucket{job="db",instance="n1",call="put",le="1"}', values: 0+1000x30}
       - {series: 'kvstore_call_duration_seconds_bucket{job="db",instance="n1",call="put",le="+Inf"}', values: 0+1000x30}
       - {series: 'kvstore_log_stall_seconds_total{job="db",instance="n1"}', values: 0+3x30}
+      - {series: 'kvstore_calls_refused_total{job="db",instance="n1"}', values: 0+10x30}
       - {series: 'kvstore_damages_total{job="db",instance="n1"}', values: 1x30}
       - {series: 'kvstore_incomplete_partitions{job="db",instance="n1"}', values: 0x30}
     promql_expr_test:
+      - {eval_time: 30m, expr: 'count(ALERTS{alertname="KvstoreCallsRefused",alertstate="firing"})', exp_samples: []}
       - {eval_time: 30m, expr: 'count(ALERTS{alertname="KvstoreReadsFailing",alertstate="firing"})', exp_samples: []}
       - {eval_time: 30m, expr: 'count(ALERTS{alertname="KvstoreWritesFailing",alertstate="firing"})', exp_samples: []}
       - {eval_time: 30m, expr: 'count(ALERTS{alertname="KvstoreCallsSlow",alertstate="firing"})', exp_samples: []}
@@ -85,6 +87,7 @@ tests:
       - {series: 'kvstore_read_failures_total{job="db",instance="n1"}', values: 0+20x30}
       - {series: 'kvstore_writes_total{job="db",instance="n1"}', values: 0+1000x30}
       - {series: 'kvstore_write_failures_total{job="db",instance="n1"}', values: 0+20x30}
+      - {series: 'kvstore_calls_refused_total{job="db",instance="n1"}', values: 0+40x30}
       - {series: 'kvstore_call_duration_seconds_bucket{job="db",instance="n1",call="put",le="0.25"}', values: 0+900x30}
       - {series: 'kvstore_call_duration_seconds_bucket{job="db",instance="n1",call="put",le="1"}', values: 0+1000x30}
       - {series: 'kvstore_call_duration_seconds_bucket{job="db",instance="n1",call="put",le="+Inf"}', values: 0+1000x30}
@@ -92,6 +95,7 @@ tests:
     promql_expr_test:
       - {eval_time: 15m, expr: 'count(ALERTS{alertname="KvstoreReadsFailing",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 15m, expr: 'count(ALERTS{alertname="KvstoreWritesFailing",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 15m, expr: 'count(ALERTS{alertname="KvstoreCallsRefused",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 15m, expr: 'count(ALERTS{alertname="KvstoreCallsSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 15m, expr: 'count(ALERTS{alertname="KvstoreLogStalling",alertstate="firing"})', exp_samples: [{value: 1}]}
 
