@@ -15,6 +15,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -40,6 +41,8 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
+	// The limit keeps the shop serving when its CPU is overloaded. KVSTORE_MAX_CALLS can change it.
+	o.MaxCalls = cmp.Or(o.MaxCalls, 1024)
 	overrideByFlags(&dir, o)
 	addr := flag.String("http", "127.0.0.1:8080", "`address` of the shop, its probes and its console")
 	drain := flag.Duration("drain", 0, "how long requests still arrive after SIGTERM")
