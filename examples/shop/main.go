@@ -15,7 +15,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -37,12 +36,14 @@ import (
 
 func main() {
 	o := &kvstore.Options{Owners: 3, Logger: slog.Default()}
+	if os.Getenv("KVSTORE_MAX_CALLS") == "" {
+		// Without a limit, a node whose CPU is overloaded finishes almost no call in time.
+		o.MaxCalls = 1024
+	}
 	dir, err := o.FromEnv()
 	if err != nil {
 		log.Fatal(err)
 	}
-	// The limit keeps the shop serving when its CPU is overloaded. KVSTORE_MAX_CALLS can change it.
-	o.MaxCalls = cmp.Or(o.MaxCalls, 1024)
 	overrideByFlags(&dir, o)
 	addr := flag.String("http", "127.0.0.1:8080", "`address` of the shop, its probes and its console")
 	drain := flag.Duration("drain", 0, "how long requests still arrive after SIGTERM")
