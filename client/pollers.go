@@ -1,0 +1,64 @@
+package client
+
+import (
+	"container/list"
+	"context"
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/run"
+)
+
+// maxPollers is the number of calls that may poll for space in the connections to one node. Thousands would take the CPU from
+// the calls that were sent. A single one could be large, and keep smaller calls from the space that they fit into.
+const maxPollers = 256
+
+// A pollerLimit holds back the calls beyond maxPollers. The newest goes first, so that a backlog delays neither a call with a
+// short timeout nor the renewal of a lock. The zero value is ready to use.
+type pollerLimit struct {
+	mu struct {
+		sync.Mutex
+		polling int
+		waiting list.List // of run.Signal, the newest last
+	}
+}
+
+// acquire waits until the caller may poll. After a success, the caller must call release.
+func (l *pollerLimit) acquire(ctx context.Context, deadline time.Time) error {
+	l.mu.Lock()
+	if l.mu.polling < maxPollers {
+		l.mu.polling++
+		l.mu.Unlock()
+		return nil
+	}
+	granted := run.NewSignal()
+	waiter := l.mu.waiting.PushBack(granted)
+	l.mu.Unlock()
+	_, err := run.Wait(ctx, deadline, granted)
+	if err == nil {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	select {
+	case <-granted:
+		l.releaseLocked()
+	default:
+		l.mu.waiting.Remove(waiter)
+	}
+	return err
+}
+
+func (l *pollerLimit) release() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.releaseLocked()
+}
+
+func (l *pollerLimit) releaseLocked() {
+	if newest := l.mu.waiting.Back(); newest != nil {
+		l.mu.waiting.Remove(newest).(run.Signal).Set()
+	} else {
+		l.mu.polling--
+	}
+}

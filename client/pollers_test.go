@@ -1,0 +1,42 @@
+package client_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/kvtest"
+	"example.com/kvstore/lock"
+)
+
+func TestBacklogOfAFullConnectionDelaysNoLaterCall(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
+	distant := &kvtest.Options{Nodes: 1, MinDelay: 100 * time.Millisecond, MaxDelay: 100 * time.Millisecond}
+	kvtest.Run(t, 1, distant, func(c *kvtest.Cluster) {
+		c.Ready()
+		cl := c.Client(nil)
+		time.Sleep(2 * time.Second)
+		held, err := lock.Acquire(ctx, cl, "lock", 3*time.Second)
+		require.NoError(t, err)
+		var backlog sync.WaitGroup
+		for i := range 8000 {
+			backlog.Go(func() {
+				time.Sleep(time.Duration(i) * time.Microsecond)
+				assert.NoError(t, errorOf(cl.Put(ctx, key(i), nil)))
+			})
+		}
+		time.Sleep(100 * time.Millisecond)
+		for range 4 {
+			hurried, cancel := context.WithTimeout(ctx, time.Second)
+			assert.NoError(t, errorOf(cl.Put(hurried, "hurried", nil)))
+			cancel()
+		}
+		backlog.Wait()
+		require.NoError(t, held.Release(ctx))
+	})
+}
