@@ -133,22 +133,21 @@ func (w slowWAL) problem() condition.Condition {
 	switch {
 	case w.isLocal && w.ownShortage != nil:
 		cause = w.ownShortage
-		c.Summary = w.memberID + " is slow: " + cpuSaturatedText
 	case w.reportsCPU:
 		cause = errors.New(cpuSaturatedText + "; add cores or nodes")
-		c.Summary = w.memberID + " is slow: " + cpuSaturatedText
 	case w.ownShortage != nil:
 		// The members usually share the load, but gossip does not carry their CPU usage.
 		cause = fmt.Errorf("it may lack CPU time like this node: %w", w.ownShortage)
-		c.Summary = w.memberID + " is slow: its CPU may be saturated"
 	case w.isLocal:
 		return c
 	default:
 		c.Advice = fmt.Errorf("%w, or whether its CPU is saturated", c.Advice)
 		return c
 	}
-	c.Advice = fmt.Errorf("%s is slow: its write-ahead log takes over 100ms to sync; %w; if it stays slow, check its disk", w.memberID, cause)
-	c.LogMessage = c.Summary
-	c.End = w.memberID + " is no longer slow"
+	// The disk may be slow as well, or the saturation may have ended, so both causes are named.
+	c.Advice = fmt.Errorf("%s is slow: its write-ahead log takes over 100ms to sync; %w; "+
+		"if it stays slow, check whether its disk is failing or overloaded", w.memberID, cause)
+	c.Summary = w.memberID + " is slow: its writes wait for its CPU or its disk"
+	c.LogMessage = w.memberID + " has a slow disk or a saturated CPU"
 	return c
 }

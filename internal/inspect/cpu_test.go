@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 	"time"
 
@@ -61,18 +62,18 @@ func TestWhatIsBlamedForASlowWAL(t *testing.T) {
 		summary, says, omits string
 	}{
 		{slowWAL{isLocal: true}, "its writes wait for its disk", "the disk of n2 is slow", "CPU"},
-		{slowWAL{isLocal: true, ownShortage: unlimited}, "its CPU has been saturated", "set --max-calls", "the disk of"},
-		{slowWAL{isLocal: true, ownShortage: saturatedCPUAdvice(true)}, "its CPU has been saturated", "add cores", "max-calls"},
+		{slowWAL{isLocal: true, ownShortage: unlimited}, "its writes wait for its CPU or its disk", "set --max-calls", "the disk of"},
+		{slowWAL{isLocal: true, ownShortage: saturatedCPUAdvice(true)}, "its writes wait for its CPU or its disk", "add cores", "max-calls"},
 		{slowWAL{}, "its writes wait for its disk", "or whether its CPU is saturated", "max-calls"},
-		{slowWAL{ownShortage: unlimited}, "its CPU may be saturated", "set --max-calls", "the disk of"},
-		{slowWAL{reportsCPU: true}, "its CPU has been saturated", "add cores", "the disk of"},
+		{slowWAL{ownShortage: unlimited}, "its writes wait for its CPU or its disk", "set --max-calls", "the disk of"},
+		{slowWAL{reportsCPU: true}, "its writes wait for its CPU or its disk", "add cores", "the disk of"},
 	} {
 		test.wal.memberID = "n2"
 		c := test.wal.problem()
 		require.Equal(t, "n2 is slow: "+test.summary, c.Summary)
 		require.Contains(t, wording.Kvctl.Tell(c.Advice), test.says)
 		require.NotContains(t, wording.Kvctl.Tell(c.Advice), test.omits)
-		require.Equal(t, test.wal.ownShortage != nil || test.wal.reportsCPU, c.LogMessage == c.Summary)
+		require.Equal(t, test.wal.ownShortage != nil || test.wal.reportsCPU, strings.Contains(c.LogMessage, "CPU"))
 
 		plain := SlowDiskProblem("n2")
 		require.True(t, c.IsSameAs(plain), "another cause must not restart the grace period")
