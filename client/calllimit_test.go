@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/client"
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/invariants"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
 	"example.com/kvstore/transport"
@@ -396,4 +397,24 @@ func TestNegativeMaxCallsIsInvalid(t *testing.T) {
 	_, err = client.Dial(ctx, []string{"127.0.0.1:1"}, &client.Options{MaxCalls: -1})
 	require.ErrorIs(t, err, kvstore.ErrInvalid)
 	require.ErrorContains(t, err, "Options.MaxCalls is -1")
+}
+
+func TestGetManyOfSeveralRepliesIsNotCutShort(t *testing.T) {
+	o := sim.LimitCalls(8)
+	o.Nodes = 1
+	o.MinDelay = 10 * time.Millisecond
+	o.MaxDelay = 11 * time.Millisecond
+	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Ready()
+		cl := c.Client(nil)
+		var keys []string
+		for i := range 40 {
+			keys = append(keys, key(i))
+			put(t, c.Node(0).DB(), key(i), strings.Repeat("v", 256<<10))
+		}
+		// The first request has been answered by then, and the second has not arrived.
+		time.AfterFunc(20*time.Millisecond, func() { sim.FillCallLimit(c.Node(0).DB()) })
+		require.NoError(t, errorOf(cl.GetMany(ctx, keys)))
+		require.ErrorIs(t, errorOf(cl.GetMany(ctx, keys)), kvstore.ErrOverloaded)
+	})
 }

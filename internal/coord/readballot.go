@@ -54,7 +54,7 @@ func (c *Coordinator) finishReadWithPaxos(
 func runPaxosRead(newCall func() *strongCall) (GetResult, error) {
 	for began := run.Now(); ; {
 		call := newCall()
-		// Reads do not carry their place. The few that hold none, such as a watch's, free one too many while they wait.
+		// Reads do not carry their place. Those of a watch or a batch free more than they hold, which only loosens the limit.
 		call.place = call.coord.life.CallLimit
 		out, err := call.run()
 		waits := isTransientBallotError(call, err) && run.Since(began) < ballotRetryTimeout

@@ -155,6 +155,9 @@ func (c *clientCall) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	alone := false // whether to read the next key by itself
 	kept := 0      // total size of the results so far
 	partCtx := ctx
+	if q.Number == wire.RestOfKeys {
+		partCtx = run.ContinueCall(ctx)
+	}
 	for rest := q.Entries; len(rest) > 0; c.valueMemory.Keep(kept) {
 		n := min(len(rest), c.keysPerBatch())
 		if alone {

@@ -197,6 +197,10 @@ const Contains = "?"
 // absent. Nodes up to version 0.8.0 return the whole item.
 const FieldOf = "."
 
+// RestOfKeys, as the Number of a GetMany request, means that an earlier reply had no space for these keys. The node's
+// MaxCalls does not refuse it. Older nodes ignore it.
+const RestOfKeys = 1
+
 // OnlyChangedField, as the Number of a Mutate request with AndGet, lets the node reply as to FieldOf.
 const OnlyChangedField = 1
 
