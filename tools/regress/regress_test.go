@@ -18,12 +18,15 @@ func must(t *testing.T, err error) {
 }
 
 func TestIntendedDifferencesAreInTheUpgradeNotes(t *testing.T) {
-	page, err := os.ReadFile("../../docs/upgrading.md")
+	recent, err := os.ReadFile("../../docs/upgrading.md")
 	must(t, err)
+	older, err := os.ReadFile("../../docs/upgrading-older.md")
+	must(t, err)
+	pages := string(recent) + "\n## " + string(older) // The heading marker ends the last section of the first page.
 	list, err := parseIntended(intendedText)
 	must(t, err)
 	for _, difference := range list {
-		_, notes, _ := strings.Cut(string(page), "\n## From "+difference.release)
+		_, notes, _ := strings.Cut(pages, "\n## From "+difference.release)
 		notes, _, _ = strings.Cut(notes, "\n## ")
 		if !strings.Contains(strings.Join(strings.Fields(notes), " "), difference.reason) {
 			t.Errorf("the notes for upgrading from %s lack %q", difference.release, difference.reason)
