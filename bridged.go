@@ -65,10 +65,14 @@ func (b optionsInternals) GiveDoubts(loaderWarnings *settings.Warnings) {
 
 func (b optionsInternals) UpToFormat(maxClusterFormat int) { b.o.maxClusterFormat = maxClusterFormat }
 
-// dbInternals exposes a DB's internals to the project's other packages. It implements bridge.DB and bridge.Node.
+// dbInternals exposes a DB's internals to the project's other packages. It implements bridge.DB, bridge.Node and
+// bridge.Clocks.
 type dbInternals struct{ db *DB }
 
-var _ bridge.Node[Item, Consistency] = dbInternals{}
+var (
+	_ bridge.Node[Item, Consistency] = dbInternals{}
+	_ bridge.Clocks[Consistency]     = dbInternals{}
+)
 
 func (db *DB) bridged() dbInternals { return dbInternals{db} }
 
@@ -114,4 +118,8 @@ func (b dbInternals) ReadBase(ctx context.Context, key string, level Consistency
 
 func (b dbInternals) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
 	return b.db.mutateAndGet(ctx, &coord.Write{Key: key, StrictType: true}, &m, level)
+}
+
+func (b dbInternals) AwaitTimeForTTL(ctx context.Context, key string, level Consistency) {
+	b.db.coord.AwaitClocksForNewExpiry(ctx, key, coord.Level(cmp.Or(level, b.db.opts.Write)))
 }

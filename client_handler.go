@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/access"
@@ -302,13 +301,6 @@ func (it *Item) fillWireItem(w *wire.Item) {
 	for i := range it.siblings {
 		w.Siblings = append(w.Siblings, it.siblings[i].toWire())
 	}
-}
-
-func unixMillisOrZero(t time.Time) int64 {
-	if t.IsZero() {
-		return 0
-	}
-	return t.UnixMilli()
 }
 
 func toWireError(err error) error {

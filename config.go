@@ -388,6 +388,28 @@ func (o *Options) fillSecretsFromEnv() error {
 	return err
 }
 
+// fillSecretFromEnv is like settings.FillSecretFromEnv, but also notes a secret that is not saved as UTF-8.
+func (o *Options) fillSecretFromEnv(field *string, name string) error {
+	wasEmpty := *field == ""
+	err := settings.FillSecretFromEnv(field, name)
+	if settings.Getenv(name) == "" {
+		name += "_FILE"
+	}
+	if warning := settings.SecretEncodingWarning(settings.VariablePrefix+name, *field); warning != "" && wasEmpty {
+		o.envWarnings = append(o.envWarnings, warning)
+		o.secretEncodingWarnings = append(o.secretEncodingWarnings, warning)
+	}
+	return err
+}
+
+// withSecretEncodingWarnings adds the warnings about the encoding of secrets to an error that a wrong secret can cause.
+func (o *Options) withSecretEncodingWarnings(err error) error {
+	if o.secretEncodingWarnings == nil || !errs.IsAny(err, ErrInvalid, ErrIncompatible, ErrJoinRefused, ErrNotReady) {
+		return err
+	}
+	return fmt.Errorf("%w\n%s", err, strings.Join(o.secretEncodingWarnings, "\n"))
+}
+
 func (o *Options) fillArchiveFromEnv() error {
 	var key, second string
 	a := *cmp.Or(o.Archive, &Archive{})
