@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
@@ -211,6 +212,7 @@ func TestLastWaiterOfFrontQueueKeepsMarkerIfItsReadIsRefused(t *testing.T) {
 
 // The waiters refuse each other's calls, and are too many for the front queue.
 func TestCrowdIsServedWithLimitOfOneCall(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	sim.RunWhenReady(t, sim.LimitCalls(1), func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0).DB())
 		kvs := sim.LimitedKVs(c, 1)

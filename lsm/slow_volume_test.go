@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -101,6 +102,7 @@ func (f *serialFile) Sync() error {
 }
 
 func TestPiecesDoNotSlowDownALoadIfJournalCommitsAreSlow(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		disk := &serialDisk{access: time.Millisecond, journal: 50 * time.Millisecond}
 		whole := timeLoad(t, disk, false)
