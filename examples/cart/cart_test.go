@@ -1,5 +1,3 @@
-//go:build system || invariants
-
 package cart_test
 
 import (

@@ -1,5 +1,3 @@
-//go:build system || invariants
-
 package effort
 
 import (
@@ -8,7 +6,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// builtWithSystemTag is set by tagged_test.go.
+var builtWithSystemTag bool
+
 // If the build information lacked the tag, CI would silently skip the slow tests.
 func TestSystemTagIsDetected(t *testing.T) {
-	require.True(t, hasSystemTag())
+	require.Equal(t, builtWithSystemTag, hasSystemTag())
 }

@@ -1,4 +1,4 @@
-//go:build (system || invariants) && linux
+//go:build linux
 
 package launch
 

@@ -1,5 +1,3 @@
-//go:build system || invariants
-
 package table
 
 import (

@@ -1,3 +1,5 @@
+//go:build system || invariants
+
 // Package defaults tests that every documented guarantee holds with default options, through every API. It contains
 // only tests. It lives in this module because the store must not depend on the Redis server.
 //

@@ -1,0 +1,5 @@
+//go:build system || invariants
+
+package effort
+
+func init() { builtWithSystemTag = true }
