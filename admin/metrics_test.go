@@ -42,8 +42,9 @@ func TestDashboardAlertsAndDocs(t *testing.T) {
 	require.Eventually(t, func() bool { return db.Metrics().Limits != nil }, time.Minute, 20*time.Millisecond)
 	text := get(Handler(db, &Options{Metrics: process}), "/metrics").Body.String()
 	require.Regexp(t, `^(# HELP \w+ .+\n# TYPE \w+ \w+\n(\w+({.+})? [-+.e0-9]+\n)+)+$`, text)
-	require.ElementsMatch(t, matches("# TYPE "+name, text), matches(name, read("docs/metrics.md")))
-	require.Subset(t, matches("`(\\w+)`", read("docs/metrics.md")), matches(`# TYPE (\w+)`, text))
+	const stale = "docs/metrics.md is out of date; run: go test -C cmd/kvctl -run Page . -rewrite"
+	require.ElementsMatch(t, matches("# TYPE "+name, text), matches(name, read("docs/metrics.md")), stale)
+	require.Subset(t, matches("`(\\w+)`", read("docs/metrics.md")), matches(`# TYPE (\w+)`, text), stale)
 	dashboard := read("contrib/monitoring/dashboard.json")
 	require.True(t, json.Valid([]byte(dashboard)))
 	for _, file := range []string{dashboard, read("contrib/monitoring/alerts.yml")} {
