@@ -38,7 +38,7 @@ func TestUnitTestsNeedNoTag(t *testing.T) {
 	const tagDetector = "internal/test/effort/tagged_test.go" // This file contains no test.
 	for name, text := range texts(t, ".go") {
 		if !isSystemPackage(path.Dir(name)) && name != tagDetector && anySystemConstraint.MatchString(text) {
-			t.Errorf("%s must build without the tag system; a slow test can call effort.SkipUnlessSystemRun", name)
+			t.Errorf("%s must build without the tag system; a slow test can skip itself with package effort", name)
 		}
 	}
 }
