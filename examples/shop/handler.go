@@ -77,7 +77,8 @@ func (s *shop) requireLogin(serve func(r *http.Request, user string) (any, error
 		case err != nil:
 			writeResult(w, nil, err)
 		case !allowed:
-			http.Error(w, "too many requests; wait a minute", http.StatusTooManyRequests)
+			w.Header().Set("Retry-After", s.retryAfter(r.Context(), user))
+			http.Error(w, "too many requests", http.StatusTooManyRequests)
 		default:
 			result, err := serve(r, user)
 			writeResult(w, result, err)

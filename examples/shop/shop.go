@@ -7,10 +7,13 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"math"
 	"slices"
+	"strconv"
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/lock"
 	"example.com/kvstore/typed"
 )
@@ -115,6 +118,23 @@ func (s *shop) claimName(ctx context.Context, user, name string) error {
 func (s *shop) allow(ctx context.Context, user string) (bool, error) {
 	n, err := s.db.Counter("requests/"+user).AddAndGet(ctx, 1, kvstore.TTLIfNone(time.Minute))
 	return err == nil && n <= requestsPerMinute, err
+}
+
+// retryAfter returns the Retry-After header for a request that allow has refused.
+func (s *shop) retryAfter(ctx context.Context, user string) string {
+	it, err := s.db.Get(ctx, "requests/"+user)
+	if err != nil {
+		return "1" // The window has just ended, or the store is unavailable.
+	}
+	state, err := crdt.Decode(it.Value)
+	if err != nil {
+		return "1"
+	}
+	if n, err := state.Count(); err != nil || n < requestsPerMinute {
+		return "1" // Another request has just begun the next window.
+	}
+	seconds := math.Ceil(time.Until(it.Expires).Seconds())
+	return strconv.Itoa(max(1, int(seconds)))
 }
 
 // A nightly job: all instances call nightly, and one of them runs the job. If that instance dies, the next starts
