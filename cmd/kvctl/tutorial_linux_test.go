@@ -97,6 +97,54 @@ func TestTutorial(t *testing.T) {
 	runSteps(t, steps)
 }
 
+// TestTutorialWithAMirror changes the tutorial's program as docs/using.md says, and probes a node that waits for the
+// other two.
+func TestTutorialWithAMirror(t *testing.T) {
+	for _, program := range []string{"bash", "curl"} {
+		if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") == "" {
+			t.Skip(err)
+		}
+	}
+	t.Parallel()
+	repository, err := filepath.Abs("../..")
+	require.NoError(t, err)
+	needModuleGraph(t, repository)
+	// These ports are below those of TestTutorial, which runs at the same time.
+	nodePorts := freePorts(t, 1100+os.Getpid()%800)
+	httpPorts := freePorts(t, nodePorts+1)
+	here := strings.NewReplacer("../kvstore", repository, ":747", fmt.Sprint(":", nodePorts), ":808", fmt.Sprint(":", httpPorts))
+
+	page, _, found := strings.Cut(withMirror(t, readPage(t, "tutorial.md")), "start 1; start 2; start 3\n")
+	require.True(t, found)
+	steps := stepsOf(t, here.Replace(page+"```"))
+	const status = "curl -s -o answer -w '%{http_code}' --max-time 10 --retry-connrefused --retry-delay 1 "
+	for _, s := range []step{
+		{"start 1\n" + status + "--retry 60 127.0.0.1:8081/livez\n", "...200"},
+		{status + "127.0.0.1:8081/readyz\n", "503"},
+		{"start 2; start 3; ready 1\n", "ok"},
+		{"curl -fsS 127.0.0.1:8081/flags/sale\n", "false"},
+	} {
+		steps = append(steps, step{here.Replace(s.commands), s.output})
+	}
+	runSteps(t, steps)
+}
+
+// withMirror returns the tutorial with the changes that docs/using.md makes to its main.go.
+func withMirror(t *testing.T, tutorial string) string {
+	edits := regexp.MustCompile("(?s)Replace the route `/`.*?```go\n(.*?)```.*?just before `<-ctx.Done\\(\\)`:\n\n```go\n(.*?)```").
+		FindStringSubmatch(readPage(t, "using.md"))
+	require.NotNil(t, edits)
+	program := regexp.MustCompile("(?s)`main.go`:\n\n```go\n(.*?)```").FindStringSubmatch(tutorial)
+	require.NotNil(t, program)
+
+	code := regexp.MustCompile(`(?s)mux.Handle\("/", .*?}\)\)\n`).ReplaceAllLiteralString(program[1], edits[1])
+	code = strings.Replace(code, "<-ctx.Done()", edits[2]+"<-ctx.Done()", 1)
+	code = strings.Replace(code, "import (", `import ("fmt"; "sync/atomic"; "example.com/kvstore/typed"`, 1)
+	formatted, err := format.Source([]byte(code))
+	require.NoError(t, err)
+	return strings.Replace(tutorial, program[1], string(formatted), 1)
+}
+
 // runSteps runs the steps in one shell and checks their output.
 func runSteps(t *testing.T, steps []step) {
 	const separator = "==== the next step\n"

@@ -76,3 +76,30 @@ func TestService(t *testing.T) {
 		return status == 503
 	}, time.Minute, time.Millisecond)
 }
+
+func TestProbesAnswerBeforeTheClusterForms(t *testing.T) {
+	listen := func() net.Listener {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		t.Cleanup(func() { l.Close() })
+		return l
+	}
+	api := listen()
+	// The seeds never answer.
+	seeds := []string{listen().Addr().String(), listen().Addr().String()}
+	o := &kvstore.Options{Listen: "127.0.0.1:0", Seeds: seeds}
+	ctx, stop := context.WithCancel(t.Context())
+	ended := make(chan error, 1)
+	go func() { ended <- run(ctx, "", o, api, 0) }()
+	defer func() {
+		stop()
+		require.NoError(t, <-ended)
+	}()
+
+	for path, status := range map[string]int{"/livez": 200, "/readyz": 503} {
+		response, err := (&http.Client{Timeout: time.Minute}).Get("http://" + api.Addr().String() + path)
+		require.NoError(t, err)
+		response.Body.Close()
+		require.Equal(t, status, response.StatusCode, path)
+	}
+}

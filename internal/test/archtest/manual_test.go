@@ -132,6 +132,12 @@ func TestRecipesAreTestedCode(t *testing.T) {
 	}
 }
 
+func TestTheRestartExampleIsTestedCode(t *testing.T) {
+	shown := regexp.MustCompile(`(?ms)^func TestFlagsAfterARestart.*?^}`).FindString(texts(t, ".md")["docs/using.md"])
+	require.NotEmpty(t, shown)
+	require.Contains(t, texts(t, ".go")["examples/shop/restart_test.go"], shown)
+}
+
 // TestTroubleshootingQuotesRealMessages looks for the first column of the page's tables in the strings of the product.
 func TestTroubleshootingQuotesRealMessages(t *testing.T) {
 	// These are worded by crypto/tls and crypto/x509.
