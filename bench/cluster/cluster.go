@@ -53,7 +53,7 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 		return err
 	}
 	config := nodeConfig{System: name, Seeds: addrs[:n], Fronts: addrs[n:], Callers: o.callers, Deadline: o.deadline,
-		Level: w.Level, Keys: cmp.Or(w.keys, o.keys), ValueBytes: cmp.Or(w.valueBytes, o.valueBytes),
+		Level: w.Level, Keys: o.keys, ValueBytes: cmp.Or(w.valueBytes, o.valueBytes),
 		MemoryBytes: suites[o.suite].memoryBytes, SideBySide: suites[o.suite].sideBySide, Launcher: o.launcher, MaxCalls: o.maxCalls}
 	if c.system.released {
 		config.Program = o.released

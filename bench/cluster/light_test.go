@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -31,4 +32,28 @@ func TestTimeInCallExcludesTheBacklog(t *testing.T) {
 		require.InEpsilon(t, 10_000, r.InCallP50, 0.05)
 		require.InEpsilon(t, 255_000, r.P50, 0.05)
 	})
+}
+
+// With a rate, the calls that a stall has put off are made afterwards, and count from when they were due.
+func TestRunAtRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		now := time.Now()
+		l := load{data: newData(10, 100), store: &stallingStore{until: now.Add(time.Second)},
+			command: command{Callers: 4, Rate: 100, From: now, Until: now.Add(4 * time.Second)}}
+		got, err := l.run()
+		require.NoError(t, err)
+		require.InDelta(t, 400, got.Count(), 4)
+		require.InDelta(t, 600*time.Millisecond, got.Quantile(0.9), float64(60*time.Millisecond))
+	})
+}
+
+// A stallingStore ends no put before a time.
+type stallingStore struct {
+	store
+	until time.Time
+}
+
+func (s *stallingStore) put(context.Context, string, []byte, level) error {
+	time.Sleep(time.Until(s.until))
+	return nil
 }

@@ -50,8 +50,6 @@ func (l load) runCaller(t *tally, draw func() int) error {
 	case "":
 	case callUpdate:
 		op = func(ctx context.Context) error { return l.update(ctx, buf, draw()) }
-	case callAdd:
-		op = func(ctx context.Context) error { return l.addToCounter(ctx, draw()) }
 	case callTouch, callCount, callCart:
 		var err error
 		if op, err = l.serviceCaller(); err != nil {

@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-const suiteNames = "embedded, client, failure, seconds, phases, sustained, lasting, held, light, overload, levels, strong, strong-failure, released, busy, calls, redis"
+const suiteNames = "embedded, client, failure, phases, sustained, light, overload, levels, strong, strong-failure, released, calls, redis"
 
 // options holds the settings of a benchmark run.
 type options struct {
@@ -78,19 +78,19 @@ func parseFlags(args []string) (o options) {
 	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
 	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 300ms for calls, "+
-		"1s for seconds and redis, 2s for busy, 1m for sustained, 3m for lasting and held, 3s for phases, 7s for overload")
+		"1s for redis, 1m for sustained, 3s for phases, 7s for overload")
 	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 75ms for calls, "+
-		"250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, sustained, lasting, held, light and levels, 5s for overload")
+		"250ms for redis, 1s for phases, sustained, light and levels, 5s for overload")
 	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases, "+
 		"10s for calls, redis and sustained, 1s for overload")
 	f.DurationVar(&o.cellTimeout, "patience", 0,
-		"a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases, sustained and lasting")
+		"a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and sustained")
 	f.DurationVar(&o.syncInterval, "every", time.Second, "sync interval of the unsynced workload")
 	f.StringVar(&o.profiles, "profiles", "", "directory for CPU profiles of each process in the measured time")
 	f.StringVar(&o.dir, "dir", "", "where the nodes keep their data, default a temporary directory; use a real disk")
 	f.BoolVar(&o.perf, "perf", false, "count kvstore's system calls with perf stat (Linux, needs permission)")
 	out := f.String("out", "", "directory for the results, as JSON lines and as a table; default none")
-	label := f.String("label", "", "name of the result files, which a run replaces; default path for embedded, else the suite")
+	label := f.String("label", "", "name of the result files, which a run replaces; default the suite")
 	f.BoolVar(&o.resume, "resume", false, "keep the cells that -out has, and measure those that are missing or failed")
 	f.StringVar(&o.tables, "tables", "", "measure nothing: print the tables of a suite's .jsonl `file`")
 	_ = f.Parse(args)
@@ -99,11 +99,7 @@ func parseFlags(args []string) (o options) {
 		os.Exit(2)
 	}
 
-	name := o.suite
 	s := suites[o.suite]
-	if name == "embedded" {
-		name = "path"
-	}
 	o.time = cmp.Or(o.time, s.time, 5*time.Second)
 	given := map[string]bool{}
 	f.Visit(func(f *flag.Flag) { given[f.Name] = true })
@@ -118,7 +114,7 @@ func parseFlags(args []string) (o options) {
 	}
 	o.cellTimeout = cmp.Or(o.cellTimeout, s.cellTimeout, time.Minute)
 	if *out != "" {
-		o.saveAs = filepath.Join(*out, cmp.Or(*label, name))
+		o.saveAs = filepath.Join(*out, cmp.Or(*label, o.suite))
 	}
 	return o
 }

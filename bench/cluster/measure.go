@@ -135,8 +135,5 @@ func (s *deployment) run(o options, t systemRun, w workload) (outcome, error) {
 			return outcome{}, fmt.Errorf("filling: %w", err)
 		}
 	}
-	if w.measure != nil {
-		return w.measure(c, s.ctx, o, w)
-	}
 	return suites[o.suite].measure(c, s.ctx, o, w)
 }

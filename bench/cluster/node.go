@@ -71,8 +71,6 @@ type command struct {
 	// Rate is the process's calls per second for the "arrive" and "run" commands. For "run", zero means unlimited.
 	// For "offer", it is the process's share of the capacity.
 	Rate float64
-	// ValueBytes, if nonzero, changes the value size for this "run" command and all later commands.
-	ValueBytes int
 	// Profile is the file to which the "run", "endure", "burst" and "offer" commands write a CPU profile.
 	Profile string
 	// Share selects the keys that this process writes for the "endure" command.
@@ -96,7 +94,6 @@ type answer struct {
 	Hints    int
 	Flushing bool
 	Waits    []callTiming
-	Ledger   resourceUsage
 	Steps    []stepTally
 }
 
@@ -200,16 +197,12 @@ func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error)
 			a.Hints = m.PendingHints + m.NeedExchange
 			a.Flushing = m.Engine.Memtables > 1
 		}
-	case "ledger":
-		a.Ledger, err = c.readUsage(ctx)
 	case "fill":
 		return c.fill(ctx, c.node)
 	case "fill-collections":
 		return c.fillCollections(ctx)
 	case "update":
 		return c.updateAll(ctx)
-	case "touch":
-		return c.touchCounter(ctx)
 	case "close":
 		return c.node.(kvNode).db.Close()
 	case "joined":
@@ -225,9 +218,6 @@ func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error)
 		}
 		a.Steps = c.offer(ctx)
 	case "run":
-		if c.ValueBytes > 0 && c.ValueBytes != c.valueBytes {
-			c.data = newData(c.keyCount, c.ValueBytes)
-		}
 		observed := make(chan error, 1)
 		go func() { observed <- c.recordUsage(ctx, c.From, a) }()
 		a.Tally, err = c.run()

@@ -12,7 +12,7 @@ import (
 // a free caller.
 const openLoopCallerFactor = 4
 
-// An openLoopLoad issues puts (or Updates, depending on the mix) at a fixed rate, whether or not earlier calls have
+// An openLoopLoad issues puts at a fixed rate, whether or not earlier calls have
 // finished. The next free caller takes each call and retries it until it succeeds.
 type openLoopLoad struct {
 	// next is the sequence number of the next call.
@@ -56,9 +56,6 @@ func (a *openLoopLoad) runCaller(l load, draw func() int) (timings []callTiming)
 	buf := make([]byte, l.valueBytes)
 	key := 0
 	put := func(ctx context.Context) error { return l.store.put(ctx, l.key(key), l.value(buf, key), quorum) }
-	if l.Mix.Call == callUpdate {
-		put = func(ctx context.Context) error { return l.update(ctx, buf, key) }
-	}
 	for n := a.next.Add(1) - 1; n < a.end.Load(); n = a.next.Add(1) - 1 {
 		w := callTiming{Due: time.Duration(n) * a.interval}
 		time.Sleep(w.Due - time.Since(a.from))

@@ -11,17 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSeconds(t *testing.T) {
-	t.Parallel()
-	results, err := brief(t, t.TempDir(), "-suite", "seconds", "-systems", "clients", "-workloads", "lazy-first,lazy-later")
-	require.NoError(t, err)
-	require.Contains(t, tabulate(results), selfComparisons[0].name)
-
-	groups, err := planRound(parseFlags([]string{"-suite", "seconds", "-systems", "kvstore"}))
-	require.NoError(t, err)
-	require.Len(t, groups, 3, "clusters")
-}
-
 func TestOutage(t *testing.T) {
 	t.Parallel()
 	out := t.TempDir()

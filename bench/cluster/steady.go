@@ -44,7 +44,7 @@ func (r *outcome) noSuccessError() error {
 // measureSteady runs one workload in all processes during the same time window.
 func (c *cluster) measureSteady(ctx context.Context, o options, w workload) (outcome, error) {
 	from := time.Now().Add(startDelay + o.warm)
-	cmd := command{Do: "run", Mix: w.mix, ValueBytes: w.valueBytes, From: from, Until: from.Add(o.time)}
+	cmd := command{Do: "run", Mix: w.mix, From: from, Until: from.Add(o.time)}
 	if err := c.send(c.distributeCallers(o, cmd, w.name)); err != nil {
 		return outcome{}, err
 	}

@@ -19,9 +19,7 @@ const (
 	callCreate = "create"
 	// callIncrement atomically increments one key that all callers share.
 	callIncrement = "increment"
-	// callGetAndSwap is like callIncrement, but each attempt starts with a get.
-	callGetAndSwap = "get-and-swap"
-	callStrongGet  = "strong-get"
+	callStrongGet = "strong-get"
 	// callLock acquires and releases an uncontended lock.
 	callLock = "lock"
 )
@@ -69,7 +67,6 @@ type swapper interface {
 // A strongStore supports atomic increments, linearizable reads and locks.
 type strongStore interface {
 	increment(ctx context.Context, key string) error
-	getAndSwap(ctx context.Context, key string) error
 	strongGet(ctx context.Context, key string) ([]byte, error)
 	// locker returns a function that acquires and releases the named lock for one caller.
 	locker(name string) (func(context.Context) error, error)
@@ -103,8 +100,6 @@ func (l load) strongCaller(draw func() int) (func(context.Context) error, error)
 		}, nil
 	case call == callIncrement && isStrong:
 		return func(ctx context.Context) error { return strong.increment(ctx, "count") }, nil
-	case call == callGetAndSwap && isStrong:
-		return func(ctx context.Context) error { return strong.getAndSwap(ctx, "count") }, nil
 	case call == callStrongGet && isStrong:
 		return func(ctx context.Context) error {
 			return l.getAndCheck(ctx, strongReads{l.store, strong}, buf, draw(), quorum)

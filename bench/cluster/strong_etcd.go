@@ -42,28 +42,6 @@ func (s etcdStore) increment(ctx context.Context, key string) (err error) {
 	return err
 }
 
-// getAndSwap increments a key with a linearizable get followed by a conditional transaction, and retries both on
-// conflict.
-func (s etcdStore) getAndSwap(ctx context.Context, key string) error {
-	for {
-		r, err := s.kv.Get(ctx, key)
-		if err != nil {
-			return err
-		}
-		var count []byte
-		var revision int64
-		if len(r.Kvs) > 0 {
-			count = r.Kvs[0].Value
-			revision = r.Kvs[0].ModRevision
-		}
-		put, err := s.kv.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", revision)).
-			Then(clientv3.OpPut(key, string(plusOne(count)))).Commit()
-		if err != nil || put.Succeeded {
-			return err
-		}
-	}
-}
-
 func (s etcdStore) strongGet(ctx context.Context, key string) ([]byte, error) {
 	return s.get(ctx, key, quorum)
 }

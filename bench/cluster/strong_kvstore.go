@@ -27,9 +27,6 @@ func (s kvStore) increment(ctx context.Context, key string) error {
 	return err
 }
 
-// getAndSwap is the same as increment, because Update performs both the read and the conditional write.
-func (s kvStore) getAndSwap(ctx context.Context, key string) error { return s.increment(ctx, key) }
-
 func (s kvStore) strongGet(ctx context.Context, key string) ([]byte, error) {
 	return s.get(ctx, key, linearizable)
 }

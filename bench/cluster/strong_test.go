@@ -16,12 +16,10 @@ func TestStrongSuites(t *testing.T) {
 		"strong-failure": {"-systems", "kvstore", "-workloads", "kill", "-warm", "400ms"},
 		"light":          {},
 		"levels":         {"-workloads", "get-all,get-strong,put-strong"},
-		"held":           {"-warm", "200ms", "-time", "900ms"},
-		"busy":           {"-systems", "kvstore"},
 		"released":       {"-systems", "released", "-released", self, "-workloads", "update,get-updated-restarted"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if name == "busy" || name == "released" {
+			if name == "released" {
 				long(t)
 			}
 			t.Parallel()

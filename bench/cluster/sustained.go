@@ -30,6 +30,8 @@ const (
 	// A cluster has up to maxQuietWait to finish its background work before the next system takes its turn.
 	maxQuietWait      = 10 * time.Second
 	quietPollInterval = 250 * time.Millisecond
+	// The nodes count as idle if together they use less than maxIdleCores of CPU over one quietPollInterval.
+	maxIdleCores = 0.1
 )
 
 func init() {

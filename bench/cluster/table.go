@@ -158,3 +158,30 @@ func (t *table) addColumn(name, value string) {
 	t.Head = append(t.Head, name)
 	t.Rows[last] = append(t.Rows[last], value)
 }
+
+// A selfComparison is the ratio of one figure between two measurements of kvstore.
+type selfComparison struct {
+	name              string
+	subject, baseline cell
+	figure            func(result) float64
+}
+
+// selfComparisons is filled by init functions.
+var selfComparisons []selfComparison
+
+func rateOf(r result) float64 { return r.OpsPerSecond }
+func p99Of(r result) float64  { return r.P99 }
+func cpuOf(r result) float64  { return r.CPU }
+
+// addSelfComparisons adds a row for each selfComparison whose two measurements are both in results.
+func (t *table) addSelfComparisons(results roundResults) {
+	only := func(c cell) roundResults {
+		return slices.DeleteFunc(slices.Clone(results), func(r result) bool { return r.Workload != c.Workload || r.System != c.System })
+	}
+	for _, c := range selfComparisons {
+		if ratios := only(c.subject).ratiosTo(only(c.baseline), c.figure); len(ratios) > 0 {
+			t.Head = []string{"kvstore against itself", "ratio"}
+			t.Add(c.name, meter.Ranged(ratios))
+		}
+	}
+}

@@ -28,31 +28,21 @@ type workload struct {
 	updated bool
 	// restarted restarts all nodes after the initial fill.
 	restarted  bool
-	keys       int // 0 means the -keys flag
 	valueBytes int // 0 means the -value flag
-	// load is the fraction of the peak rate at which the "lasting" suite runs. Zero means the full rate.
-	load float64
 	// rate is the number of calls per second that all callers together make in the "light" suite.
 	rate float64
 	// fault, if set, injects a failure into a node's process.
 	fault func(*exec.Cmd) error
 	// phases lists the phases of a workload in the "phases" suite.
 	phases []string
-	// measure, if set, overrides the suite's measure function.
-	measure func(*cluster, context.Context, options, workload) (outcome, error)
 	// reusesCluster makes the workload run on the previous workload's cluster.
 	reusesCluster bool
-	// callersInNodes runs the callers inside the nodes, even if the system has client processes.
-	callersInNodes bool
 	// systems lists the systems that run this workload by default, in addition to the suite's systems.
 	systems []string
 }
 
 // sharesClusterWith reports whether next may reuse the cluster on which w has run.
 func (w workload) sharesClusterWith(next workload) bool {
-	if w.keys != next.keys {
-		return false
-	}
 	wantsReuse := next.reusesCluster && w.name != "" && w.unsynced == next.unsynced
 	readsSameData := w.Gets == 100 && next.Gets > 0 && w.valueBytes == next.valueBytes && w.updated == next.updated
 	return wantsReuse || readsSameData

@@ -36,9 +36,6 @@ func (p Process) DeviceWritten() uint64 { return p.readProcField("io", "write_by
 // ReadCalls returns the number of read system calls that the process has made.
 func (p Process) ReadCalls() uint64 { return p.readProcField("io", "syscr:") }
 
-// ReadBytes returns the number of bytes that read system calls have returned, from both files and sockets.
-func (p Process) ReadBytes() uint64 { return p.readProcField("io", "rchar:") }
-
 // Descriptors returns the number of open files and sockets.
 func (p Process) Descriptors() int {
 	all, _ := os.ReadDir(p.procPath("fd"))
