@@ -20,7 +20,7 @@ func init() {
 	redis.warm = 250 * time.Millisecond
 	redis.time = time.Second
 	for _, w := range callWorkloads {
-		calls.workloads = append(calls.workloads, workload{name: w.name})
+		calls.workloads = append(calls.workloads, workload{name: w.name, without: w.unsupportedBy})
 		for _, p := range []peerComparison{
 			{w.name, "kvstore", "dragonboat"},
 			{w.name, "kvstore", "etcd"},

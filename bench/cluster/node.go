@@ -104,6 +104,7 @@ type counters struct {
 	SocketWrites uint64
 	LogWrites    uint64
 	LogSyncs     uint64
+	CacheMisses  uint64
 	// Hints counts the writes that a replica missed, whether they were stored as hints or left to anti-entropy.
 	Hints uint64
 }
@@ -201,6 +202,8 @@ func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error)
 		return c.fill(ctx, c.node)
 	case "fill-collections":
 		return c.fillCollections(ctx)
+	case "load-caches":
+		return c.loadCaches(ctx)
 	case "update":
 		return c.updateAll(ctx)
 	case "close":
@@ -272,6 +275,7 @@ func (c *childProcess) readCounters(ctx context.Context, to *counters) (err erro
 		to.SocketWrites = m.Transport.Writes
 		to.LogWrites = m.Engine.Groups
 		to.LogSyncs = m.Engine.Syncs
+		to.CacheMisses = m.Engine.CacheMisses
 		to.Hints = m.HintsKept + m.HintsYielded
 	case externalServer:
 		to.CPU, err = n.cpuTime(ctx)

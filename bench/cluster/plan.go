@@ -100,7 +100,7 @@ func (s suite) systemsOf(o options, w workload) (able []string) {
 	}
 	for i, name := range names {
 		switch sys, built := systems[name]; {
-		case slices.Contains(names[:i], name):
+		case slices.Contains(names[:i], name), slices.Contains(w.without, name):
 		case !built:
 			fmt.Fprintf(os.Stderr, "%s is left out of %s: build with -tags peers,dragonboat\n", name, w.name)
 		case sys.released && o.released == "":

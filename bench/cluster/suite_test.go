@@ -52,7 +52,7 @@ func needServer(t *testing.T, system string) {
 func TestSystems(t *testing.T) {
 	t.Parallel()
 	for name := range systems {
-		if slices.Contains([]string{"clients", "client-1", "client-4", "client-8", "apart-unbundled", "dragonboat-spread", "raft-spread", "redis-nowait", "redis-primary", "resp-any", releasedSystem, releasedClient}, name) {
+		if slices.Contains([]string{"clients", "client-1", "client-4", "client-8", "apart-unbundled", "dragonboat-spread", "raft-spread", "redis-nowait", "redis-primary", "resp-any", cachedSystem, releasedSystem, releasedClient}, name) {
 			continue // they differ from another in one option
 		}
 		t.Run(name, func(t *testing.T) {

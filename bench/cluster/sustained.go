@@ -27,6 +27,12 @@ const (
 	keysPerCounter = 4
 	keysPerCart    = 32
 
+	// cachedSystem is kvstore with a memory budget that holds the data, as etcd's memory map does.
+	cachedSystem      = "kvstore-cached"
+	cachedMemoryBytes = 1 << 30
+	// cacheLoaders is the number of concurrent gets that fill its caches.
+	cacheLoaders = 256
+
 	// A cluster has up to maxQuietWait to finish its background work before the next system takes its turn.
 	maxQuietWait      = 10 * time.Second
 	quietPollInterval = 250 * time.Millisecond
@@ -35,14 +41,15 @@ const (
 )
 
 func init() {
+	systems[cachedSystem] = system{open: openCached, ours: true}
 	s := suite{
 		workloads: []workload{
-			{name: "put"},
-			{name: "get", mix: mix{Gets: 100}},
-			{name: "half", mix: mix{Gets: 50}},
-			{name: "touch", mix: mix{Call: callTouch}},
-			{name: "count", mix: mix{Call: callCount}},
-			{name: "cart", mix: mix{Call: callCart}},
+			{name: "put", without: []string{cachedSystem}},
+			{name: "get", mix: mix{Gets: 100}, systems: []string{cachedSystem}},
+			{name: "half", mix: mix{Gets: 50}, without: []string{cachedSystem}},
+			{name: "touch", mix: mix{Call: callTouch}, without: []string{cachedSystem, "etcd"}},
+			{name: "count", mix: mix{Call: callCount}, without: []string{cachedSystem}},
+			{name: "cart", mix: mix{Call: callCart}, without: []string{cachedSystem, "etcd", "postgres"}},
 		},
 		systems: []string{"kvstore", "client"},
 		warm:    time.Second, time: time.Minute, deadline: 10 * time.Second, cellTimeout: 5 * time.Minute,
@@ -59,7 +66,13 @@ func init() {
 			s.pairs = append(s.pairs, peerComparison{w.name, "kvstore", "etcd"})
 		}
 	}
+	s.pairs = append(s.pairs, peerComparison{"get", cachedSystem, "etcd"})
 	suites["sustained"] = s
+}
+
+func openCached(c nodeConfig) (node, error) {
+	c.MemoryBytes = cachedMemoryBytes
+	return openKV(nil)(c)
 }
 
 // A counterFiller is a node that can store many counters at once.
@@ -86,6 +99,11 @@ func (c *cluster) measureOnLargeData(ctx context.Context, o options, w workload)
 		_, err := runCommand(c.nodes[:1], "fill-collections")
 		if err = errors.Join(err, c.fill(w), c.awaitQuiet(ctx)); err != nil {
 			return outcome{}, fmt.Errorf("filling: %w", err)
+		}
+		if c.nodes[0].config.System == cachedSystem {
+			if _, err := runCommand(c.nodes[:1], "load-caches"); err != nil {
+				return outcome{}, fmt.Errorf("loading the caches: %w", err)
+			}
 		}
 		c.hasCollections = true
 	}
@@ -166,6 +184,19 @@ func (l load) fillCollections(ctx context.Context) error {
 	products := elementsOfSet(productsPerCart)
 	return fillInBatches(l.cartCount(), fillBatch, cartName, func(_ int, keys []string) error {
 		return carts.putCarts(ctx, keys, products)
+	})
+}
+
+// loadCaches reads every plain value from all of its replicas, so that the first round finds the caches full.
+func (l load) loadCaches(ctx context.Context) error {
+	return runConcurrently(cacheLoaders, func(first int) error {
+		buf := make([]byte, l.valueBytes)
+		for i := first; i < l.keyCount; i += cacheLoaders {
+			if err := retry(ctx, func() error { return l.getAndCheck(ctx, l.store, buf, i, allReplicas) }); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 }
 

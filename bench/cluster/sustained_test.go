@@ -22,6 +22,15 @@ func TestSustainedSuite(t *testing.T) {
 	}
 }
 
+func TestCachedSystemRunsOnlyGets(t *testing.T) {
+	t.Parallel()
+	results, err := brief(t, t.TempDir(), "-suite", "sustained", "-systems", cachedSystem, "-time", "100ms")
+	require.NoError(t, err)
+	require.Len(t, results, 1)
+	require.Equal(t, "get", results[0].Workload)
+	require.Zero(t, results[0].Errors, results[0].AnError)
+}
+
 // TestSustainedData checks the published size of the data on a sample, and that the calls change only keys that exist.
 func TestSustainedData(t *testing.T) {
 	const sample = 3200

@@ -46,6 +46,7 @@ var costColumns = []struct {
 	{"socket writes/op", func(r result) float64 { return r.SocketWrites }},
 	{"log writes/op", func(r result) float64 { return r.LogWrites }},
 	{"log syncs/op", func(r result) float64 { return r.LogSyncs }},
+	{"cache misses/op", func(r result) float64 { return r.CacheMisses }},
 	{"hints/op", func(r result) float64 { return r.Hints }},
 	{"syscalls/op", func(r result) float64 { return r.Syscalls }},
 }

@@ -39,6 +39,8 @@ type workload struct {
 	reusesCluster bool
 	// systems lists the systems that run this workload by default, in addition to the suite's systems.
 	systems []string
+	// without lists the systems that skip this workload, even if -systems names them.
+	without []string
 }
 
 // sharesClusterWith reports whether next may reuse the cluster on which w has run.
