@@ -147,7 +147,7 @@ func (w slowWAL) problem() condition.Condition {
 	// The disk may be slow as well, or the saturation may have ended, so both causes are named.
 	c.Advice = fmt.Errorf("%s is slow: its write-ahead log takes over 100ms to sync; %w; "+
 		"if it stays slow, check whether its disk is failing or overloaded", w.memberID, cause)
-	c.Summary = w.memberID + " is slow: its writes wait for its CPU or its disk"
+	c.Summary = w.memberID + " is slow: its writes wait for its disk or its CPU"
 	c.LogMessage = w.memberID + " has a slow disk or a saturated CPU"
 	return c
 }

@@ -62,11 +62,11 @@ func TestWhatIsBlamedForASlowWAL(t *testing.T) {
 		summary, says, omits string
 	}{
 		{slowWAL{isLocal: true}, "its writes wait for its disk", "the disk of n2 is slow", "CPU"},
-		{slowWAL{isLocal: true, ownShortage: unlimited}, "its writes wait for its CPU or its disk", "set --max-calls", "the disk of"},
-		{slowWAL{isLocal: true, ownShortage: saturatedCPUAdvice(true)}, "its writes wait for its CPU or its disk", "add cores", "max-calls"},
+		{slowWAL{isLocal: true, ownShortage: unlimited}, "its writes wait for its disk or its CPU", "set --max-calls", "the disk of"},
+		{slowWAL{isLocal: true, ownShortage: saturatedCPUAdvice(true)}, "its writes wait for its disk or its CPU", "add cores", "max-calls"},
 		{slowWAL{}, "its writes wait for its disk", "or whether its CPU is saturated", "max-calls"},
-		{slowWAL{ownShortage: unlimited}, "its writes wait for its CPU or its disk", "set --max-calls", "the disk of"},
-		{slowWAL{reportsCPU: true}, "its writes wait for its CPU or its disk", "add cores", "the disk of"},
+		{slowWAL{ownShortage: unlimited}, "its writes wait for its disk or its CPU", "set --max-calls", "the disk of"},
+		{slowWAL{reportsCPU: true}, "its writes wait for its disk or its CPU", "add cores", "the disk of"},
 	} {
 		test.wal.memberID = "n2"
 		c := test.wal.problem()
