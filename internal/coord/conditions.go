@@ -47,7 +47,8 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 	call := &put.call
 	call.init(ctx, c, w.Op, w.Key, w.Level, deadline)
 	call.place = w.Place
-	call.blind = !w.IfAbsent && !w.IfUnchanged
+	// A Touch is not blind, because it cannot count as done just before a put if the key was absent then.
+	call.blind = !w.IfAbsent && !w.IfUnchanged && !w.Touch
 	call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallIntent, error) {
 		return put.decideWrite(f.Set, now), nil
 	}

@@ -266,3 +266,42 @@ func TestSimCausalDeleteAmongRenewals(t *testing.T) {
 		}
 	})
 }
+
+// TestSimLostTouchIsNotAcknowledged delays a Touch from each of its steps on. Meanwhile an Update deletes the value, and a plain
+// delete wipes out the receipts. If the Update saw the old expiry, there was no moment at which the Touch could succeed.
+func TestSimLostTouchIsNotAcknowledged(t *testing.T) {
+	var delayed atomic.Bool
+	o := &kvtest.Options{MinDelay: time.Millisecond, MaxDelay: time.Millisecond}
+	o.Distance = func(from, _ int) time.Duration {
+		if from == 0 && delayed.Load() {
+			return time.Second
+		}
+		return 0
+	}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		missed := 0
+		for step := range 16 {
+			key := fmt.Sprint("session", step)
+			put(t, db(c, 0), key, "v", kvstore.All)
+			touched := make(chan error, 1)
+			go func() { touched <- db(c, 0).Touch(ctx, key, time.Hour) }()
+			time.Sleep(time.Duration(step) * 500 * time.Microsecond)
+			delayed.Store(true)
+			var seen kvstore.Item
+			_, err := db(c, 1).Update(ctx, key, func(it kvstore.Item) ([]byte, error) {
+				seen = it
+				return nil, kvstore.DeleteKey
+			})
+			require.NoError(t, err)
+			require.NoError(t, db(c, 1).Delete(ctx, key))
+			delayed.Store(false)
+			err = <-touched
+			if seen.Expires.IsZero() {
+				missed++
+				require.Error(t, err, "step %d", step)
+			}
+			c.Settle()
+		}
+		require.Positive(t, missed)
+	})
+}
