@@ -27,7 +27,8 @@ func TestSimPlainDeleteReleasesOnce(t *testing.T) {
 	sim.RunWhenReady(t, &kvtest.Options{MaxDelay: 3 * time.Millisecond}, func(t *testing.T, c *kvtest.Cluster) {
 		var holders, turns atomic.Int64
 		together(6, func(i int) {
-			for turns.Load() < 150 {
+			// With fewer turns, some histories miss the race even if the rule PlainOnce is off.
+			for turns.Load() < 450 {
 				_, err := db(c, i).Put(ctx, "lock", []byte{byte(i)}, kvstore.IfAbsent)
 				if errors.Is(err, kvstore.ErrConflict) {
 					time.Sleep(100 * time.Microsecond)
