@@ -170,6 +170,7 @@ func (e *erasure) runJob(
 	slice int, planLocked func(*version) *compactionJob, execute func(*compactionJob) error,
 ) (*compactionJob, error) {
 	t := e.t
+	ranOutOfSpace := false
 	for {
 		j, err := e.beginJob(slice, planLocked)
 		if j == nil {
@@ -184,6 +185,11 @@ func (e *erasure) runJob(
 		wake(t.compactSignal)
 		if err == nil {
 			return j, e.awaitReadersOfOldTables(j)
+		}
+		if errors.Is(err, ErrNoSpace) && !ranOutOfSpace {
+			// The WAL may have preallocated a segment just after ensureSpace, which will now release it.
+			ranOutOfSpace = true
+			continue
 		}
 		if !errors.Is(err, errInputsChanged) {
 			return nil, err

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/test/effort"
@@ -174,6 +175,33 @@ func TestEraseOnAFullVolume(t *testing.T) {
 		v.onTableWrite(func(vfs.Op) {})
 		v.SetCapacity(1 << 30)
 		require.NoError(t, v.tree.Erase(t.Context(), EraseOptions{}))
+	})
+}
+
+func TestEraseTakesBackTheSpaceOfALateWALSegment(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
+	synctest.Test(t, func(t *testing.T) {
+		v := fillVolume(t, noise)
+		v.SetCapacity(1 << 30)
+		time.Sleep(time.Minute) // The tree notices the space, and finishes its own compactions.
+		firstTable := ""
+		retried := false
+		v.onTableWrite(func(op vfs.Op) {
+			needed := v.tree.space.claimed.Load()
+			switch {
+			case needed == 0 || retried || op.Name == firstTable:
+			case firstTable == "":
+				// The compaction has begun, and now fits only without the segment.
+				firstTable = op.Name
+				assert.NoError(t, v.tree.prepareSegment())
+				v.SetCapacity(v.Used() + needed - 32<<10)
+			default:
+				retried = true
+				v.SetCapacity(1 << 30)
+			}
+		})
+		require.NoError(t, v.tree.Erase(t.Context(), EraseOptions{}))
+		require.True(t, retried)
 	})
 }
 
