@@ -13,13 +13,14 @@ import (
 // the calls that were sent. A single one could be large, and keep smaller calls from the space that they fit into.
 const maxPollers = 256
 
-// A pollerLimit holds back the calls beyond maxPollers. The newest goes first, so that a backlog delays neither a call with a
-// short timeout nor the renewal of a lock. The zero value is ready to use.
+// A pollerLimit holds back the calls beyond maxPollers. It admits the newest and the oldest in turn. Thus no call starves, and a
+// backlog delays neither a call with a short timeout nor the renewal of a lock. The zero value is ready to use.
 type pollerLimit struct {
 	mu struct {
 		sync.Mutex
-		polling int
-		waiting list.List // of run.Signal, the newest last
+		polling      int
+		waiting      list.List // of run.Signal, the newest last
+		isOldestNext bool
 	}
 }
 
@@ -56,9 +57,14 @@ func (l *pollerLimit) release() {
 }
 
 func (l *pollerLimit) releaseLocked() {
-	if newest := l.mu.waiting.Back(); newest != nil {
-		l.mu.waiting.Remove(newest).(run.Signal).Set()
-	} else {
+	next := l.mu.waiting.Back()
+	if next == nil {
 		l.mu.polling--
+		return
 	}
+	if l.mu.isOldestNext {
+		next = l.mu.waiting.Front()
+	}
+	l.mu.isOldestNext = !l.mu.isOldestNext
+	l.mu.waiting.Remove(next).(run.Signal).Set()
 }

@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-func TestPollerLimitAdmitsTheNewestWaiter(t *testing.T) {
+func TestPollerLimitAdmitsTheNewestAndTheOldestInTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var l pollerLimit
 		for range maxPollers {
@@ -28,7 +28,7 @@ func TestPollerLimitAdmitsTheNewestWaiter(t *testing.T) {
 		}
 		require.ErrorIs(t, l.acquire(t.Context(), time.Now().Add(time.Second)), errs.Timeout)
 		require.Empty(t, admitted)
-		for _, want := range []int{2, 1, 0} {
+		for _, want := range []int{2, 0, 1} {
 			l.release()
 			require.Equal(t, want, <-admitted)
 		}

@@ -3,12 +3,14 @@ package client_test
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
@@ -38,5 +40,34 @@ func TestBacklogOfAFullConnectionDelaysNoLaterCall(t *testing.T) {
 		}
 		backlog.Wait()
 		require.NoError(t, held.Release(ctx))
+	})
+}
+
+// Each worker's next call is the newest, so admitting only the newest would make hundreds time out.
+func TestManyWorkersDoNotStarveEarlierCalls(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
+	distant := &kvtest.Options{Nodes: 1, MinDelay: 20 * time.Millisecond, MaxDelay: 21 * time.Millisecond}
+	distant.Configure = func(_ int, o *kvstore.Options) { o.MemoryBytes = 256 << 20 }
+	kvtest.Run(t, 1, distant, func(c *kvtest.Cluster) {
+		c.Ready()
+		cl := c.Client(nil)
+		time.Sleep(2 * time.Second)
+		end := time.Now().Add(3 * time.Second)
+		value := make([]byte, 50000)
+		var workers sync.WaitGroup
+		var failed atomic.Int64
+		for i := range 600 {
+			workers.Go(func() {
+				for time.Now().Before(end) {
+					patient, cancel := context.WithTimeout(ctx, 2*time.Second)
+					if errorOf(cl.Put(patient, key(i), value)) != nil {
+						failed.Add(1)
+					}
+					cancel()
+				}
+			})
+		}
+		workers.Wait()
+		require.Less(t, failed.Load(), int64(20))
 	})
 }
