@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"fmt"
+	"path"
 	"slices"
 
 	"example.com/kvstore/lsm/internal/base"
@@ -27,10 +28,21 @@ func (g guardedFS) Create(name string) (vfs.File, error) {
 		return nil, err
 	}
 	// The volume may have gone since the last periodic check.
-	if names, err := g.List(t.dir); err == nil && !slices.ContainsFunc(names, isDataFile) {
+	if g.isDirEmpty() {
 		return nil, base.Unwritable(fmt.Errorf("%s: %w", t.dir, errDirMissing))
 	}
 	return g.FS.Create(name)
+}
+
+// isDirEmpty reports whether the main directory is known to have no data file. It looks for the manifest first, because a listing
+// grows with the number of tables.
+func (g guardedFS) isDirEmpty() bool {
+	if f, err := g.Open(path.Join(g.t.dir, base.ManifestName)); err == nil {
+		f.Close()
+		return false
+	}
+	names, err := g.List(g.t.dir)
+	return err == nil && !slices.ContainsFunc(names, isDataFile)
 }
 
 // isDataFile reports whether name is that of a manifest, a table or a WAL segment.
