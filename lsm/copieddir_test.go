@@ -126,6 +126,52 @@ func TestCopyThatWasUsedIsForeign(t *testing.T) {
 	})
 }
 
+// TestBackupIsLeftAlone puts a copy of the closed tree in the directory's place, and only then closes the tree.
+func TestBackupIsLeftAlone(t *testing.T) {
+	for _, pause := range []time.Duration{0, 2 * fileCheckInterval} {
+		synctest.Test(t, func(t *testing.T) {
+			disk := vfs.NewMem(1)
+			tree := open(t, small(disk))
+			c := fill(t, tree, 0, 20)
+			require.NoError(t, tree.Close())
+			backup := readFiles(t, disk, "db")
+
+			tree = open(t, small(disk))
+			defer tree.Close()
+			fill(t, tree, 20, 20)
+			require.NoError(t, tree.Flush())
+			synctest.Wait()
+			replaceDirectory(t, disk, backup)
+			time.Sleep(pause)
+			require.ErrorIs(t, tree.Close(), errDirForeign)
+			require.Equal(t, backup, readFiles(t, disk, "db"))
+
+			restored := open(t, small(disk))
+			defer restored.Close()
+			c.whole(t, "restored", restored)
+		})
+	}
+}
+
+// TestCreatingAFileListsNoDirectory guards against a cost that grows with the square of the number of tables.
+func TestCreatingAFileListsNoDirectory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var listings atomic.Int64
+		tree := open(t, small(vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
+			if op.Kind == vfs.OpList {
+				listings.Add(1)
+			}
+			return nil
+		})))
+		defer tree.Close()
+		synctest.Wait()
+		listings.Store(0)
+		fill(t, tree, 0, 20)
+		require.NoError(t, tree.Flush())
+		require.Zero(t, listings.Load())
+	})
+}
+
 // TestCheckpointIsForeign: a checkpoint that was put in the directory's place is left alone.
 func TestCheckpointIsForeign(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -218,6 +218,24 @@ func TestRewriteDoesNotHideACopy(t *testing.T) {
 	require.Equal(t, Older, found)
 }
 
+// A paddedFS reports a size that includes a header, as a file system that encrypts may.
+type paddedFS struct{ vfs.FS }
+
+func (p paddedFS) Stat(name string) (vfs.Info, error) {
+	info, err := p.FS.Stat(name)
+	info.Size += 64
+	return info, err
+}
+
+func TestWrongSizeDoesNotPreventARewrite(t *testing.T) {
+	m := create(t, newDir(t))
+	m.fs = paddedFS{m.fs}
+	generation := m.at.generation
+	m.rewriteAt = 0
+	require.NoError(t, m.Apply(editOf(0)))
+	require.Greater(t, m.at.generation, generation)
+}
+
 // Any sequence of edits, reopened at any time, is what a map of tables says.
 func TestAgainstMap(t *testing.T) {
 	effort.SkipInQuickRun(t)
