@@ -48,6 +48,24 @@ func TestGateKeepsTheOrderOfEachOwner(t *testing.T) {
 	})
 }
 
+func TestSharedWindowDelaysABatchButRefusesNone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGate()
+		owner := new(Owner)
+		large := func() *Batch {
+			b := newBatch(sharedBufferBytes, 0, owner)
+			b.Buffer.Bytes = 10 * sharedBufferBytes
+			return b
+		}
+		require.Zero(t, enter(t.Context(), g, large(), time.Second))
+		require.Zero(t, enter(t.Context(), g, large(), time.Second), "there is no other write")
+		owner.Writes.RecordStored(g.Now(), ms, kB)
+		began := time.Now()
+		require.Empty(t, g.Enter(t.Context(), large(), time.Second))
+		require.Equal(t, 500*ms, time.Since(began))
+	})
+}
+
 func TestGateWaitsForNoSpareOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate()

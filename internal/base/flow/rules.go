@@ -26,6 +26,10 @@ const (
 	maxCostRatio = 4
 	// maxFill is the part of an owner's buffer that the bulk writes of all coordinators may fill.
 	maxFill = 0.85
+	// sharedBufferBytes is the most that bulk writes use of a buffer beside other writes, because those queue behind them.
+	sharedBufferBytes = 3 << 20
+	// sharingTime is how long that holds after the last other write. It spans the pause between the renewals of a lock.
+	sharingTime = 10 * time.Second
 )
 
 // A history describes what became of the recent writes to one owner.
@@ -140,12 +144,22 @@ func (b Buffer) window(own, foreign float64) float64 {
 	return max(b.share(), maxFill*float64(b.Bytes)*own/(own+foreign+1))
 }
 
+// sharedWindow returns a smaller window than window, which keeps the owner's queue short if it has recently stored another write.
+func (b Buffer) sharedWindow(own, foreign float64, sinceOtherWrite time.Duration) float64 {
+	if b.Bytes <= sharedBufferBytes || sinceOtherWrite >= sharingTime {
+		return math.Inf(1)
+	}
+	b.Bytes = sharedBufferBytes
+	return b.window(own, foreign)
+}
+
 // An ownerState describes one owner of a batch that waits.
 type ownerState struct {
 	isDistant bool
 	// isFull is set if the batch exceeds the owner's window.
 	isFull bool
-	// isClosed is set if the batch exceeds a limit that failures have set, or if an earlier batch waits for the owner.
+	// isClosed is set if the batch exceeds the shared window or a limit that failures have set, or if an earlier batch waits for
+	// the owner.
 	isClosed bool
 }
 

@@ -123,6 +123,26 @@ func TestWindow(t *testing.T) {
 	}
 }
 
+func TestSharedWindow(t *testing.T) {
+	const large = 16 << 20
+	for name, test := range map[string]struct {
+		bufferBytes     int64
+		foreign         float64
+		sinceOtherWrite time.Duration
+		want            float64
+	}{
+		"beside other writes":     {large, 0, time.Second, maxFill * sharedBufferBytes},
+		"one of two loads":        {large, 1e12, time.Second, maxFill * sharedBufferBytes / 2},
+		"other writes have ended": {large, 0, sharingTime, math.Inf(1)},
+		"no other write":          {large, 0, Forever, math.Inf(1)},
+		"a small buffer":          {sharedBufferBytes, 0, time.Second, math.Inf(1)},
+	} {
+		buffer := Buffer{Bytes: test.bufferBytes, Coordinators: 5}
+		got := buffer.sharedWindow(1e12, test.foreign, test.sinceOtherWrite)
+		require.Equal(t, math.Round(test.want), math.Round(got), name)
+	}
+}
+
 func TestFindObstacles(t *testing.T) {
 	free := ownerState{}
 	full := ownerState{isFull: true}

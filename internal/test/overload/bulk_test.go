@@ -70,7 +70,18 @@ func TestLoadDelaysOtherCallersLittleBesideLargeBuffers(t *testing.T) {
 		r := load{workers: 16, batches: effort.ChooseByLevel(120, 120, 300), keysPerBatch: 64, coordinators: 3}.run(c)
 		c.T.Log(r)
 		require.NoError(c.T, r.batches.firstFailure())
-		require.Less(c.T, r.small.percentile(90), 500*time.Millisecond)
+		require.Less(c.T, r.small.percentile(90), 300*time.Millisecond)
+	})
+}
+
+// The workers' batches would fill the buffers, which hold most of a second of the volumes' throughput.
+func TestLoadWithManyWorkersDelaysOtherCallersLittle(t *testing.T) {
+	setup{speed: equalVolumes(20e6), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		r := load{workers: 48, batches: 200, keysPerBatch: 48, coordinators: 1}.run(c)
+		c.T.Log(r)
+		require.NoError(c.T, r.batches.firstFailure())
+		require.NoError(c.T, r.small.firstFailure())
+		require.Less(c.T, r.small.percentile(90), 600*time.Millisecond)
 	})
 }
 
