@@ -96,7 +96,7 @@ func TestGateEndsAWaitWithItsCall(t *testing.T) {
 		g := newGate()
 		o := new(Owner)
 		enter(t.Context(), g, newBatch(500*kB, 0, o), time.Minute)
-		require.Equal(t, 5*time.Second, enter(t.Context(), g, newBatch(500*kB, 0, o), 10*time.Second))
+		require.Equal(t, 7500*ms, enter(t.Context(), g, newBatch(500*kB, 0, o), 10*time.Second))
 		ctx, cancel := context.WithTimeout(t.Context(), 30*ms)
 		defer cancel()
 		require.Equal(t, 30*ms, enter(ctx, g, newBatch(500*kB, 0, o), time.Minute))
