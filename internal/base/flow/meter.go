@@ -57,6 +57,7 @@ func (m *Meter) RecordStored(now, took time.Duration, cost int64) {
 			h.storedCost *= kept
 			h.failedCost *= kept
 			h.failures *= kept
+			h.storedSentAt = now - took
 		})
 	}
 	m.storedCost.Add(cost)

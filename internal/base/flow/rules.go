@@ -38,6 +38,8 @@ type history struct {
 	storedCost, failedCost, failures float64
 	// fastest is the latency of a write that meets no queue. It only ever raises a limit.
 	fastest time.Duration
+	// storedSentAt is when a recently stored write was sent.
+	storedSentAt time.Duration
 	// failingSince and failedAt are the start and the end of the latest series of failures.
 	failingSince, failedAt time.Duration
 	// limitedAt is when most writes last failed, and reachedAt is when the limit last held a write back.
@@ -65,6 +67,10 @@ type Failure struct {
 // afterFailure returns the history after a further failure. storedAt is when the owner last stored a write, and unanswered is
 // the cost of the writes that are still under way to it.
 func (h history) afterFailure(now time.Duration, f Failure, storedAt time.Duration, unanswered int64) history {
+	// A write that a much later one has overtaken was lost, and did not wait in a queue.
+	if f.Waited != Forever && age(now, h.storedSentAt) < f.Waited/2 {
+		return h
+	}
 	pauseBetweenSeries := CalmTime
 	if f.Waited == Forever {
 		pauseBetweenSeries = minFailingTime

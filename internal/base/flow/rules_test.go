@@ -34,6 +34,8 @@ func TestWhichFailureSetsALimit(t *testing.T) {
 		"one burst":                 {func(h *history) { h.failingSince = now - 10*ms }, overflow, now - ms, false},
 		"the next burst":            {func(h *history) { h.failedAt = now - 300*ms }, overflow, now - ms, false},
 		"stored until it was late":  {nil, timeout, now - 700*ms, true},
+		"lost before a later write": {func(h *history) { h.storedSentAt = now - 400*ms }, timeout, now - ms, false},
+		"queued behind the others":  {func(h *history) { h.storedSentAt = now - 900*ms }, timeout, now - ms, true},
 		"hung or cut off":           {nil, timeout, now - 1300*ms, false},
 		"never heard of":            {nil, timeout, 0, false},
 		"own replica is behind too": {nil, shared, now - 1300*ms, true},

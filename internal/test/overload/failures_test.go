@@ -127,6 +127,25 @@ func TestSilentMajorityIsNoOverload(t *testing.T) {
 	}
 }
 
+// The puts that the cut has lost time out after it has healed, when their owners store writes again.
+func TestHealedCutRefusesNothing(t *testing.T) {
+	const timeout = 2 * time.Second
+	setup{speed: equalVolumes(1e9), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		puts := steadyPuts(c, timeout, func() {
+			time.Sleep(2 * time.Second)
+			c.Partition([]int{0})
+			// Further puts during the cut make the lost writes outnumber those that are stored after it.
+			steadyPuts(c, timeout, func() {
+				time.Sleep(timeout)
+				c.Heal()
+			})
+			time.Sleep(2 * time.Second)
+		})
+		require.NotEmpty(c.T, puts.failures)
+		require.Zero(c.T, refusedWrites(c))
+	})
+}
+
 // The steady puts keep a fifth of a WAL buffer in flight, and need a thirtieth of the volumes' throughput.
 func TestStallBesideIdleProxiesLeavesNoLastingLimit(t *testing.T) {
 	configure := func(i int, o *kvstore.Options) { o.Proxy = i >= 3 }

@@ -153,3 +153,23 @@ func TestBurstThroughAllNodesOverflowsNoBuffer(t *testing.T) {
 		require.NoError(c.T, batches.firstFailure())
 	})
 }
+
+// Without windows for the owners in the other zone, a tenth of the batches overflow their buffers.
+func TestBurstFromAnotherZoneFailsFewBatches(t *testing.T) {
+	distance := func(from, to int) time.Duration {
+		if from != to && (from == 0 || to == 0) {
+			return 6 * time.Millisecond
+		}
+		return 0
+	}
+	setup{speed: equalVolumes(50e6), memory: 128 << 20, distance: distance}.run(t, 1, func(c *kvtest.Cluster) {
+		var batches tally
+		for range 3 {
+			together(300, func(i int) {
+				batches.measure(func() error { return applyWithin(10*time.Second, node(c, i), fmt.Sprint(i%20), 12, kvstore.Quorum) })
+			})
+			time.Sleep(3 * time.Second)
+		}
+		require.GreaterOrEqual(c.T, batches.percentServed(), 96)
+	})
+}
