@@ -68,6 +68,17 @@ func countIrrecoverableTables(t *Tree) (n int) {
 	return n
 }
 
+// hasSpaceToRestoreTables reports whether restoreTables would leave enough space for a flush.
+func hasSpaceToRestoreTables(t *Tree) bool {
+	needed := diskBytesForFlush(t.largestMemtableSize())
+	forEachIncompleteTable(t, func(f *tableFile, original vfs.File) {
+		if original != nil {
+			needed += int64(f.Bytes)
+		}
+	})
+	return needed <= t.freeBytes()
+}
+
 // restoreTables durably writes the tables that the directory lacks. It leaves those that are not open to the next read,
 // which reports them as damaged.
 func restoreTables(t *Tree) (err error) {
