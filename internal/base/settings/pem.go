@@ -15,6 +15,9 @@ import (
 // pemMarker matches the start of a block's first or last line, wherever it stands.
 var pemMarker = regexp.MustCompile(`-{3,} ?(BEGIN|END)`)
 
+// bannerLine matches the rest of a line that only decorates a file. Unlike a block's line, it has a space before its dashes.
+var bannerLine = regexp.MustCompile(`^[^\n-]* -{3,}`)
+
 // A pemBlock is a part of a file that was meant as a PEM block.
 type pemBlock struct {
 	line int
@@ -26,6 +29,7 @@ type pemBlock struct {
 // splitPEM returns the blocks of a file, except for those that are commented out.
 func splitPEM(text []byte) (blocks []pemBlock) {
 	markers := pemMarker.FindAllIndex(text, -1)
+	markers = slices.DeleteFunc(markers, func(m []int) bool { return isBanner(text[m[1]:]) })
 	isEnd := func(i int) bool { return i < len(markers) && bytes.HasSuffix(text[:markers[i][1]], []byte("END")) }
 	for i := 0; i < len(markers); i++ {
 		marker := markers[i][0]
@@ -47,6 +51,12 @@ func splitPEM(text []byte) (blocks []pemBlock) {
 		}
 	}
 	return blocks
+}
+
+// isBanner reports whether the text that follows BEGIN or END belongs to a comment, such as "--- END OF FILE ---".
+func isBanner(text []byte) bool {
+	label := bannerLine.Find(text)
+	return label != nil && !bytes.Contains(label, []byte("CERTIFICATE")) && !bytes.Contains(label, []byte("KEY"))
 }
 
 // decodeBlock decodes the lines of one block, or says why that fails. prefix is what precedes BEGIN on its line.

@@ -40,6 +40,7 @@ func TestIgnoredBlockOfCAFileIsAWarning(t *testing.T) {
 		"sound":         {second, ""},
 		"with a key":    {key, ""},
 		"with text":     {"subject=CN = second\n" + strings.TrimSpace(second), ""},
+		"with banners":  {"--- BEGIN company roots ---\n" + second + "------ END OF FILE ------\n", ""},
 		"CRLF":          {strings.ReplaceAll(second, "\n", "\r\n"), ""},
 		"commented out": {"# " + strings.Join(lines, "# "), ""},
 		"indented":      {indent(second), "is indented"},
