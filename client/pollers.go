@@ -13,8 +13,8 @@ import (
 // the calls that were sent. A single one could be large, and keep smaller calls from the space that they fit into.
 const maxPollers = 256
 
-// A pollerLimit holds back the calls beyond maxPollers. It admits the newest and the oldest in turn. Thus no call starves, and a
-// backlog delays neither a call with a short timeout nor the renewal of a lock. The zero value is ready to use.
+// A pollerLimit holds back the calls beyond maxPollers. It admits the newest and the oldest in turn. Thus no call starves, and an
+// urgent one, such as the renewal of a lock, can pass a backlog that has stopped growing. The zero value is ready to use.
 type pollerLimit struct {
 	mu struct {
 		sync.Mutex

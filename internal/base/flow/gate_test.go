@@ -62,7 +62,7 @@ func TestSharedWindowDelaysABatchButRefusesNone(t *testing.T) {
 		owner.Writes.RecordStored(g.Now(), ms, kB)
 		began := time.Now()
 		require.Empty(t, g.Enter(t.Context(), large(), time.Second))
-		require.Equal(t, 500*ms, time.Since(began))
+		require.Equal(t, 750*ms, time.Since(began))
 	})
 }
 

@@ -28,7 +28,9 @@ const (
 	maxFill = 0.85
 	// sharedBufferBytes is the most that bulk writes use of a buffer beside other writes, because those queue behind them.
 	sharedBufferBytes = 3 << 20
-	// sharingTime is how long that holds after the last other write. It spans the pause between the renewals of a lock.
+	// maxSharedQueueTime lets that part grow with an owner's rate, so that slow syncs alone do not hold a load back.
+	maxSharedQueueTime = 100 * time.Millisecond
+	// sharingTime is how long a buffer counts as shared after the last other write. It spans the pause between the renewals of a lock.
 	sharingTime = 10 * time.Second
 )
 
@@ -42,7 +44,9 @@ type history struct {
 	storedSentAt time.Duration
 	// failingSince and failedAt are the start and the end of the latest series of failures.
 	failingSince, failedAt time.Duration
-	// limitedAt is when most writes last failed, and reachedAt is when the limit last held a write back.
+	// mostFailedAt is when most writes last failed.
+	mostFailedAt time.Duration
+	// limitedAt is when that last happened at an owner that was not silent, and reachedAt is when the limit last held a write back.
 	limitedAt, reachedAt time.Duration
 	// longestWait is the longest wait among the failures that have set the limit.
 	longestWait time.Duration
@@ -86,7 +90,11 @@ func (h history) afterFailure(now time.Duration, f Failure, storedAt time.Durati
 	// An owner that neither stores nor refuses writes is hung or unreachable, and a limit would not help it. However, the late
 	// answers of other members never arrive, so this node's own replica stands for them.
 	isSilent := !f.IsShared && max(storedAt, h.overflowedAt) < h.failingSince-f.Waited/2
-	if isSilent || !mostFail {
+	if !mostFail {
+		return h
+	}
+	h.mostFailedAt = now
+	if isSilent {
 		return h
 	}
 	if !h.isLimited(now) {
@@ -122,6 +130,12 @@ func (h history) limit(now, timeLeft time.Duration) float64 {
 	return min(max(storedInTime, minBacklog), h.limitAfterOverflow(now))
 }
 
+// costInTransit returns what the owner has unanswered at its current rate, if writes wait for at most maxSharedQueueTime in a queue.
+// Each write may also wait for one sync before its own.
+func (h history) costInTransit() float64 {
+	return h.storedCost * float64(2*h.fastest+maxSharedQueueTime) / float64(averagingTime)
+}
+
 // limitAfterOverflow returns the cost that is expected to fit into the owner's buffer. It starts from what this coordinator had
 // there at the overflow, so it does not depend on how many members are idle.
 func (h history) limitAfterOverflow(now time.Duration) float64 {
@@ -150,13 +164,33 @@ func (b Buffer) window(own, foreign float64) float64 {
 	return max(b.share(), maxFill*float64(b.Bytes)*own/(own+foreign+1))
 }
 
-// sharedWindow returns a smaller window than window, which keeps the owner's queue short if it has recently stored another write.
-func (b Buffer) sharedWindow(own, foreign float64, sinceOtherWrite time.Duration) float64 {
-	if b.Bytes <= sharedBufferBytes || sinceOtherWrite >= sharingTime {
-		return math.Inf(1)
-	}
-	b.Bytes = sharedBufferBytes
+// sharedWindow is like window, but keeps the owner's queue short for other writes.
+func (b Buffer) sharedWindow(own, foreign float64) float64 {
+	b.Bytes = min(b.Bytes, sharedBufferBytes)
 	return b.window(own, foreign)
+}
+
+// A sharing says how far a batch must keep to an owner's shared window.
+type sharing int
+
+const (
+	// notShared lets the batch use the whole window.
+	notShared sharing = iota
+	// sharedIfPossible makes the batch wait for a nearby owner's shared window, but never has it refused.
+	sharedIfPossible
+	// sharedStrictly makes the shared window a limit, whatever the owner's distance.
+	sharedStrictly
+)
+
+// chooseSharing decides by the time since the owner last stored a write that is not bulk, and since most of those failed.
+func chooseSharing(sinceStored, sinceMostFailed time.Duration, hasWaitEnded bool) sharing {
+	switch {
+	case sinceMostFailed < maxLimitTime:
+		return sharedStrictly
+	case sinceStored < sharingTime && !hasWaitEnded:
+		return sharedIfPossible
+	}
+	return notShared
 }
 
 // An ownerState describes one owner of a batch that waits.
@@ -164,8 +198,7 @@ type ownerState struct {
 	isDistant bool
 	// isFull is set if the batch exceeds the owner's window.
 	isFull bool
-	// isClosed is set if the batch exceeds the shared window or a limit that failures have set, or if an earlier batch waits for
-	// the owner.
+	// isClosed is set if the batch exceeds a limit that failures have set, or if an earlier batch waits for the owner.
 	isClosed bool
 }
 

@@ -126,22 +126,35 @@ func TestWindow(t *testing.T) {
 }
 
 func TestSharedWindow(t *testing.T) {
-	const large = 16 << 20
+	large := Buffer{Bytes: 16 << 20, Coordinators: 5}
+	require.InDelta(t, maxFill*sharedBufferBytes, large.sharedWindow(1e12, 0), 1)
+	require.InDelta(t, maxFill*sharedBufferBytes/2, large.sharedWindow(1e12, 1e12), 1)
+	small := Buffer{Bytes: 1000 * kB, Coordinators: 5}
+	require.Equal(t, small.window(1e12, 0), small.sharedWindow(1e12, 0))
+}
+
+func TestCostInTransit(t *testing.T) {
+	const perSecond = 20e6
+	for fastest, want := range map[time.Duration]float64{0: 2e6, 50 * ms: 4e6, 200 * ms: 10e6} {
+		h := history{storedCost: perSecond * averagingTime.Seconds(), fastest: fastest}
+		require.InDelta(t, want, h.costInTransit(), 1, fastest)
+	}
+}
+
+func TestChooseSharing(t *testing.T) {
 	for name, test := range map[string]struct {
-		bufferBytes     int64
-		foreign         float64
-		sinceOtherWrite time.Duration
-		want            float64
+		sinceStored, sinceMostFailed time.Duration
+		hasWaitEnded                 bool
+		want                         sharing
 	}{
-		"beside other writes":     {large, 0, time.Second, maxFill * sharedBufferBytes},
-		"one of two loads":        {large, 1e12, time.Second, maxFill * sharedBufferBytes / 2},
-		"other writes have ended": {large, 0, sharingTime, math.Inf(1)},
-		"no other write":          {large, 0, Forever, math.Inf(1)},
-		"a small buffer":          {sharedBufferBytes, 0, time.Second, math.Inf(1)},
+		"no other write":          {Forever, Forever, false, notShared},
+		"other writes succeed":    {time.Second, Forever, false, sharedIfPossible},
+		"other writes have ended": {sharingTime, Forever, false, notShared},
+		"the wait has ended":      {time.Second, Forever, true, notShared},
+		"other writes fail":       {Forever, time.Second, true, sharedStrictly},
+		"they failed long ago":    {time.Second, maxLimitTime, false, sharedIfPossible},
 	} {
-		buffer := Buffer{Bytes: test.bufferBytes, Coordinators: 5}
-		got := buffer.sharedWindow(1e12, test.foreign, test.sinceOtherWrite)
-		require.Equal(t, math.Round(test.want), math.Round(got), name)
+		require.Equal(t, test.want, chooseSharing(test.sinceStored, test.sinceMostFailed, test.hasWaitEnded), name)
 	}
 }
 
