@@ -48,7 +48,7 @@ func TestGateKeepsTheOrderOfEachOwner(t *testing.T) {
 	})
 }
 
-func TestSharedWindowDelaysABatchButRefusesNone(t *testing.T) {
+func TestOtherWritesShrinkTheWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate()
 		owner := new(Owner)
@@ -57,12 +57,31 @@ func TestSharedWindowDelaysABatchButRefusesNone(t *testing.T) {
 			b.Buffer.Bytes = 10 * sharedBufferBytes
 			return b
 		}
-		require.Zero(t, enter(t.Context(), g, large(), time.Second))
-		require.Zero(t, enter(t.Context(), g, large(), time.Second), "there is no other write")
 		owner.Writes.RecordStored(g.Now(), ms, kB)
-		began := time.Now()
-		require.Empty(t, g.Enter(t.Context(), large(), time.Second))
-		require.Equal(t, 750*ms, time.Since(began))
+		require.Zero(t, enter(t.Context(), g, large(), time.Second))
+		require.Zero(t, enter(t.Context(), g, large(), time.Second), "this is only a burst")
+		time.Sleep(maxBurstTime)
+		require.Equal(t, []*Owner{owner}, g.Enter(t.Context(), large(), time.Second))
+		time.Sleep(sharingTime)
+		require.Zero(t, enter(t.Context(), g, large(), time.Second), "the other writes have ended")
+	})
+}
+
+func TestLoadOfLargeBatchesIsNoSeriesOfBursts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGate()
+		owner := new(Owner)
+		owner.Writes.RecordStored(g.Now(), ms, kB)
+		var batches [3]*Batch
+		for i := range batches {
+			batches[i] = newBatch(sharedBufferBytes, 0, owner)
+			batches[i].Buffer.Bytes = 10 * sharedBufferBytes
+		}
+		require.Zero(t, enter(t.Context(), g, batches[0], time.Second))
+		time.Sleep(maxBurstTime)
+		time.AfterFunc(100*ms, func() { g.Release(batches[0].Parts[0], true) })
+		require.Equal(t, 100*ms, enter(t.Context(), g, batches[1], time.Second))
+		require.Equal(t, []*Owner{owner}, g.Enter(t.Context(), batches[2], 400*ms))
 	})
 }
 

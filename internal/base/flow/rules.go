@@ -26,10 +26,15 @@ const (
 	maxCostRatio = 4
 	// maxFill is the part of an owner's buffer that the bulk writes of all coordinators may fill.
 	maxFill = 0.85
+	// minDistance is the round trip from which an owner can count as distant, and distanceDivisor relates it to a timeout.
+	minDistance     = 10 * time.Millisecond
+	distanceDivisor = 32
 	// sharedBufferBytes is the most that bulk writes use of a buffer beside other writes, because those queue behind them.
 	sharedBufferBytes = 3 << 20
 	// maxSharedQueueTime lets that part grow with an owner's rate, so that slow syncs alone do not hold a load back.
 	maxSharedQueueTime = 100 * time.Millisecond
+	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
+	maxBurstTime = 500 * time.Millisecond
 	// sharingTime is how long a buffer counts as shared after the last other write. It spans the pause between the renewals of a lock.
 	sharingTime = 10 * time.Second
 )
@@ -44,9 +49,7 @@ type history struct {
 	storedSentAt time.Duration
 	// failingSince and failedAt are the start and the end of the latest series of failures.
 	failingSince, failedAt time.Duration
-	// mostFailedAt is when most writes last failed.
-	mostFailedAt time.Duration
-	// limitedAt is when that last happened at an owner that was not silent, and reachedAt is when the limit last held a write back.
+	// limitedAt is when most writes last failed, and reachedAt is when the limit last held a write back.
 	limitedAt, reachedAt time.Duration
 	// longestWait is the longest wait among the failures that have set the limit.
 	longestWait time.Duration
@@ -90,11 +93,7 @@ func (h history) afterFailure(now time.Duration, f Failure, storedAt time.Durati
 	// An owner that neither stores nor refuses writes is hung or unreachable, and a limit would not help it. However, the late
 	// answers of other members never arrive, so this node's own replica stands for them.
 	isSilent := !f.IsShared && max(storedAt, h.overflowedAt) < h.failingSince-f.Waited/2
-	if !mostFail {
-		return h
-	}
-	h.mostFailedAt = now
-	if isSilent {
+	if isSilent || !mostFail {
 		return h
 	}
 	if !h.isLimited(now) {
@@ -164,33 +163,21 @@ func (b Buffer) window(own, foreign float64) float64 {
 	return max(b.share(), maxFill*float64(b.Bytes)*own/(own+foreign+1))
 }
 
-// sharedWindow is like window, but keeps the owner's queue short for other writes.
-func (b Buffer) sharedWindow(own, foreign float64) float64 {
-	b.Bytes = min(b.Bytes, sharedBufferBytes)
-	return b.window(own, foreign)
+// mustShare reports whether a load must leave space for other writes. A burst need not, because it soon ends by itself.
+func mustShare(loadTime, sinceOtherWrite time.Duration) bool {
+	return loadTime >= maxBurstTime && sinceOtherWrite < sharingTime
 }
 
-// A sharing says how far a batch must keep to an owner's shared window.
-type sharing int
+// sharedWindow is like window, but keeps the owner's queue short for other writes. inTransit is the owner's costInTransit.
+func (b Buffer) sharedWindow(own, foreign, inTransit float64) float64 {
+	part := Buffer{Bytes: sharedBufferBytes, Coordinators: b.Coordinators}
+	return min(b.window(own, foreign), max(part.window(own, foreign), inTransit))
+}
 
-const (
-	// notShared lets the batch use the whole window.
-	notShared sharing = iota
-	// sharedIfPossible makes the batch wait for a nearby owner's shared window, but never has it refused.
-	sharedIfPossible
-	// sharedStrictly makes the shared window a limit, whatever the owner's distance.
-	sharedStrictly
-)
-
-// chooseSharing decides by the time since the owner last stored a write that is not bulk, and since most of those failed.
-func chooseSharing(sinceStored, sinceMostFailed time.Duration, hasWaitEnded bool) sharing {
-	switch {
-	case sinceMostFailed < maxLimitTime:
-		return sharedStrictly
-	case sinceStored < sharingTime && !hasWaitEnded:
-		return sharedIfPossible
-	}
-	return notShared
+// isDistant reports whether a batch should avoid waiting for an owner's window, which costs it at least a round trip. A patient
+// batch loses less by waiting than by an overflow.
+func isDistant(roundTrip, timeout time.Duration) bool {
+	return roundTrip >= max(minDistance, timeout/distanceDivisor)
 }
 
 // An ownerState describes one owner of a batch that waits.

@@ -125,12 +125,35 @@ func TestWindow(t *testing.T) {
 	}
 }
 
+func TestMustShare(t *testing.T) {
+	for name, test := range map[string]struct {
+		loadTime, sinceOtherWrite time.Duration
+		want                      bool
+	}{
+		"a load beside other writes":  {time.Second, time.Second, true},
+		"a burst beside other writes": {100 * ms, 0, false},
+		"a load alone":                {time.Minute, Forever, false},
+		"other writes have ended":     {time.Minute, sharingTime, false},
+	} {
+		require.Equal(t, test.want, mustShare(test.loadTime, test.sinceOtherWrite), name)
+	}
+}
+
 func TestSharedWindow(t *testing.T) {
-	large := Buffer{Bytes: 16 << 20, Coordinators: 5}
-	require.InDelta(t, maxFill*sharedBufferBytes, large.sharedWindow(1e12, 0), 1)
-	require.InDelta(t, maxFill*sharedBufferBytes/2, large.sharedWindow(1e12, 1e12), 1)
-	small := Buffer{Bytes: 1000 * kB, Coordinators: 5}
-	require.Equal(t, small.window(1e12, 0), small.sharedWindow(1e12, 0))
+	const large = 16 << 20
+	for name, test := range map[string]struct {
+		bufferBytes              int64
+		foreign, inTransit, want float64
+	}{
+		"a slow volume":    {large, 0, 1000 * kB, maxFill * sharedBufferBytes},
+		"one of two loads": {large, 1e12, 0, maxFill * sharedBufferBytes / 2},
+		"slow syncs":       {large, 0, 8000 * kB, 8000 * kB},
+		"a fast volume":    {large, 0, 1e9, maxFill * large},
+		"a small buffer":   {1000 * kB, 0, 0, 850 * kB},
+	} {
+		buffer := Buffer{Bytes: test.bufferBytes, Coordinators: 5}
+		require.InDelta(t, test.want, buffer.sharedWindow(1e12, test.foreign, test.inTransit), 1, name)
+	}
 }
 
 func TestCostInTransit(t *testing.T) {
@@ -141,20 +164,17 @@ func TestCostInTransit(t *testing.T) {
 	}
 }
 
-func TestChooseSharing(t *testing.T) {
+func TestIsDistant(t *testing.T) {
 	for name, test := range map[string]struct {
-		sinceStored, sinceMostFailed time.Duration
-		hasWaitEnded                 bool
-		want                         sharing
+		roundTrip, timeout time.Duration
+		want               bool
 	}{
-		"no other write":          {Forever, Forever, false, notShared},
-		"other writes succeed":    {time.Second, Forever, false, sharedIfPossible},
-		"other writes have ended": {sharingTime, Forever, false, notShared},
-		"the wait has ended":      {time.Second, Forever, true, notShared},
-		"other writes fail":       {Forever, time.Second, true, sharedStrictly},
-		"they failed long ago":    {time.Second, maxLimitTime, false, sharedIfPossible},
+		"nearby":            {2 * ms, 20 * ms, false},
+		"distant, hurried":  {60 * ms, time.Second, true},
+		"distant, patient":  {60 * ms, 10 * time.Second, false},
+		"across continents": {350 * ms, 10 * time.Second, true},
 	} {
-		require.Equal(t, test.want, chooseSharing(test.sinceStored, test.sinceMostFailed, test.hasWaitEnded), name)
+		require.Equal(t, test.want, isDistant(test.roundTrip, test.timeout), name)
 	}
 }
 

@@ -70,7 +70,7 @@ func TestLoadDelaysOtherCallersLittleBesideLargeBuffers(t *testing.T) {
 		r := load{workers: 16, batches: effort.ChooseByLevel(120, 120, 300), keysPerBatch: 64, coordinators: 3}.run(c)
 		c.T.Log(r)
 		require.NoError(c.T, r.batches.firstFailure())
-		require.Less(c.T, r.small.percentile(90), 300*time.Millisecond)
+		require.Less(c.T, r.small.percentile(90), 500*time.Millisecond)
 	})
 }
 

@@ -154,22 +154,35 @@ func TestBurstThroughAllNodesOverflowsNoBuffer(t *testing.T) {
 	})
 }
 
-// Without windows for the owners in the other zone, a tenth of the batches overflow their buffers.
-func TestBurstFromAnotherZoneFailsFewBatches(t *testing.T) {
-	distance := func(from, to int) time.Duration {
-		if from != to && (from == 0 || to == 0) {
-			return 6 * time.Millisecond
-		}
-		return 0
-	}
-	setup{speed: equalVolumes(50e6), memory: 128 << 20, distance: distance}.run(t, 1, func(c *kvtest.Cluster) {
+func TestBurstBesideOtherWritesIsNotRefused(t *testing.T) {
+	setup{speed: equalVolumes(1e9), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		slowAllDisks(c, 30*time.Millisecond)
 		var batches tally
-		for range 3 {
-			together(300, func(i int) {
-				batches.measure(func() error { return applyWithin(10*time.Second, node(c, i), fmt.Sprint(i%20), 12, kvstore.Quorum) })
+		steadyPuts(c, time.Second, func() {
+			time.Sleep(time.Second)
+			together(100, func(i int) {
+				batches.measure(func() error { return applyWithin(200*time.Millisecond, node(c, 0), fmt.Sprint(i), 8, kvstore.Quorum) })
 			})
-			time.Sleep(3 * time.Second)
+		})
+		require.NoError(c.T, batches.firstFailure())
+	})
+}
+
+// The batches are three times as large as a WAL buffer, and have the time to wait for the windows.
+func TestPatientBurstOverflowsNoDistantOwner(t *testing.T) {
+	distance := func(from, to int) time.Duration {
+		if from == to {
+			return 0
 		}
-		require.GreaterOrEqual(c.T, batches.percentServed(), 96)
+		return 20 * time.Millisecond
+	}
+	setup{speed: equalVolumes(1e9), memory: 128 << 20, distance: distance}.run(t, 1, func(c *kvtest.Cluster) {
+		c.SlowDisk(1, 50*time.Millisecond)
+		c.SlowDisk(2, 50*time.Millisecond)
+		var batches tally
+		together(96, func(i int) {
+			batches.measure(func() error { return applyWithin(10*time.Second, node(c, 0), fmt.Sprint(i), 32, kvstore.Quorum) })
+		})
+		require.NoError(c.T, batches.firstFailure())
 	})
 }
