@@ -135,6 +135,12 @@ func (h history) costInTransit() float64 {
 	return h.storedCost * float64(2*h.fastest+maxSharedQueueTime) / float64(averagingTime)
 }
 
+// costOnTheWire returns what may be on its way to the owner and back, where it takes no space in the buffer. It exceeds the current
+// rate by half, so that the rate can grow.
+func (h history) costOnTheWire(roundTrip time.Duration) float64 {
+	return 1.5 * h.storedCost * float64(roundTrip) / float64(averagingTime)
+}
+
 // limitAfterOverflow returns the cost that is expected to fit into the owner's buffer. It starts from what this coordinator had
 // there at the overflow, so it does not depend on how many members are idle.
 func (h history) limitAfterOverflow(now time.Duration) float64 {

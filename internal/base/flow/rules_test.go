@@ -164,6 +164,12 @@ func TestCostInTransit(t *testing.T) {
 	}
 }
 
+func TestCostOnTheWire(t *testing.T) {
+	h := history{storedCost: 20e6 * averagingTime.Seconds()}
+	require.Zero(t, h.costOnTheWire(0))
+	require.InDelta(t, 3e6, h.costOnTheWire(100*ms), 1)
+}
+
 func TestIsDistant(t *testing.T) {
 	for name, test := range map[string]struct {
 		roundTrip, timeout time.Duration

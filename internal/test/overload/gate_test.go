@@ -186,3 +186,20 @@ func TestPatientBurstOverflowsNoDistantOwner(t *testing.T) {
 		require.NoError(c.T, batches.firstFailure())
 	})
 }
+
+// The batches that are on their way would fill a WAL buffer twice.
+func TestSmallBuffersRefuseNoSteadyBatchesToDistantOwners(t *testing.T) {
+	distance := func(from, to int) time.Duration {
+		if from == to {
+			return 0
+		}
+		return 100 * time.Millisecond
+	}
+	setup{speed: equalVolumes(1e9), distance: distance}.run(t, 1, func(c *kvtest.Cluster) {
+		apply := func(i int) error {
+			return applyWithin(10*time.Second, node(c, 0), fmt.Sprint(i%10), 12, kvstore.Quorum)
+		}
+		batches := beside(8*time.Millisecond, apply, func() { time.Sleep(12 * time.Second) })
+		require.GreaterOrEqual(c.T, batches.percentServed(), 98)
+	})
+}
