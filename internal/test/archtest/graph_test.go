@@ -315,9 +315,13 @@ func TestLinkedModules(t *testing.T) {
 		cmd := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{.Path}}{{end}}", ".")
 		cmd.Dir = root
 		cmd.Env = append(os.Environ(), "GOOS="+goos, "CGO_ENABLED=0")
-		out, err := cmd.CombinedOutput()
+		// The go command reports downloads on its standard error, and those
+		// lines are not modules.
+		var stderr strings.Builder
+		cmd.Stderr = &stderr
+		out, err := cmd.Output()
 		if err != nil {
-			t.Fatalf("go list: %v\n%s", err, out)
+			t.Fatalf("go list: %v\n%s", err, stderr.String())
 		}
 		if violation := checkLinked(strings.Fields(string(out)), module); violation != "" {
 			t.Errorf("GOOS=%s: %s", goos, violation)
