@@ -54,7 +54,8 @@ func TestSlowerReplicaCatchesUpAfterALoadAtQuorum(t *testing.T) {
 	forEachSlowReplica(t, kvstore.Quorum, func(c *kvtest.Cluster, l load, r loadResult, percent int64) {
 		require.Less(c.T, r.small.percentile(99), 450*time.Millisecond)
 		if percent == 100 {
-			require.Less(c.T, r.missed, l.batches*l.keysPerBatch/100)
+			// Even an equal replica is the slower one while only it compacts, so it can miss a few batches.
+			require.Less(c.T, r.missed, l.batches*l.keysPerBatch/20)
 		}
 		require.Eventually(c.T, func() bool { return node(c, 2).Health(ctx) == nil }, 30*time.Second, time.Second)
 		for k := l.keysPerBatch; k < (l.batches+1)*l.keysPerBatch; k += l.keysPerBatch {
