@@ -52,11 +52,8 @@ func (m *Meter) Discharge(writes int, cost int64) { m.Charge(-writes, -cost) }
 func (m *Meter) RecordStored(now, took time.Duration, cost int64) {
 	last := m.storedAt.Load()
 	if elapsed := now - time.Duration(last); elapsed >= decayInterval && m.storedAt.CompareAndSwap(last, int64(now)) {
-		kept := decayAfter(elapsed, averagingTime)
 		m.update(func(h *history) {
-			h.storedCost *= kept
-			h.failedCost *= kept
-			h.failures *= kept
+			*h = h.afterDecay(elapsed, took)
 			h.storedSentAt = now - took
 		})
 	}

@@ -43,6 +43,8 @@ const (
 type history struct {
 	// storedCost and failedCost sum the cost of recent messages, and failures counts the latter. All three decay.
 	storedCost, failedCost, failures float64
+	// storingTime is the time in which storedCost has accumulated, without the pauses between writes. It decays too.
+	storingTime time.Duration
 	// fastest is the latency of a write that meets no queue. It only ever raises a limit.
 	fastest time.Duration
 	// storedSentAt is when a recently stored write was sent.
@@ -125,20 +127,37 @@ func (h history) limit(now, timeLeft time.Duration) float64 {
 	}
 	// A write takes time even without a queue. A limit that ignored this would lower the rate, and so lower itself.
 	queued := timeLeft / timeLeftDivisor
-	storedInTime := h.storedCost * float64(queued+min(h.fastest, queued)) / float64(averagingTime)
+	storedInTime := h.costStoredIn(queued + min(h.fastest, queued))
 	return min(max(storedInTime, minBacklog), h.limitAfterOverflow(now))
 }
 
 // costInTransit returns what the owner has unanswered at its current rate, if writes wait for at most maxSharedQueueTime in a queue.
 // Each write may also wait for one sync before its own.
 func (h history) costInTransit() float64 {
-	return h.storedCost * float64(2*h.fastest+maxSharedQueueTime) / float64(averagingTime)
+	return h.costStoredIn(2*h.fastest + maxSharedQueueTime)
 }
 
 // costOnTheWire returns what may be on its way to the owner and back, where it takes no space in the buffer. It exceeds the current
 // rate by half, so that the rate can grow.
 func (h history) costOnTheWire(roundTrip time.Duration) float64 {
-	return 1.5 * h.storedCost * float64(roundTrip) / float64(averagingTime)
+	return 1.5 * h.costStoredIn(roundTrip)
+}
+
+// afterDecay returns the history at an acknowledgement that took the given time, and that follows the last decay by elapsed.
+func (h history) afterDecay(elapsed, took time.Duration) history {
+	kept := decayAfter(elapsed, averagingTime)
+	h.storedCost *= kept
+	h.failedCost *= kept
+	h.failures *= kept
+	// A pause between writes says nothing about the owner's rate, and a stall must not lower it for long.
+	busy := min(elapsed, max(took, decayInterval))
+	h.storingTime = min(time.Duration(kept*float64(h.storingTime))+busy, averagingTime)
+	return h
+}
+
+// costStoredIn returns what the owner stores in the given time, while it has writes to store.
+func (h history) costStoredIn(d time.Duration) float64 {
+	return h.storedCost * float64(d) / float64(max(h.storingTime, decayInterval))
 }
 
 // limitAfterOverflow returns the cost that is expected to fit into the owner's buffer. It starts from what this coordinator had

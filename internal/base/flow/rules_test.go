@@ -60,7 +60,7 @@ func TestEndedLimitForgetsItsPatientCallers(t *testing.T) {
 
 func TestLimit(t *testing.T) {
 	// The owner stores 1,000 kB a second.
-	limited := history{storedCost: 750 * kB, limitedAt: now - ms, longestWait: time.Second}
+	limited := history{storedCost: 750 * kB, storingTime: 750 * ms, limitedAt: now - ms, longestWait: time.Second}
 	overflowed := func(ago time.Duration, backlog int64) func(*history) {
 		return func(h *history) {
 			h.longestWait = Forever
@@ -159,15 +159,31 @@ func TestSharedWindow(t *testing.T) {
 func TestCostInTransit(t *testing.T) {
 	const perSecond = 20e6
 	for fastest, want := range map[time.Duration]float64{0: 2e6, 50 * ms: 4e6, 200 * ms: 10e6} {
-		h := history{storedCost: perSecond * averagingTime.Seconds(), fastest: fastest}
+		h := history{storedCost: perSecond * averagingTime.Seconds(), storingTime: averagingTime, fastest: fastest}
 		require.InDelta(t, want, h.costInTransit(), 1, fastest)
 	}
 }
 
 func TestCostOnTheWire(t *testing.T) {
-	h := history{storedCost: 20e6 * averagingTime.Seconds()}
+	h := history{storedCost: 20e6 * averagingTime.Seconds(), storingTime: averagingTime}
 	require.Zero(t, h.costOnTheWire(0))
 	require.InDelta(t, 3e6, h.costOnTheWire(100*ms), 1)
+}
+
+func TestStoringTime(t *testing.T) {
+	for name, test := range map[string]struct {
+		before, elapsed, took, want time.Duration
+	}{
+		"first write":        {0, time.Hour, 200 * ms, 200 * ms},
+		"fast first write":   {0, time.Hour, ms, decayInterval},
+		"after a pause":      {averagingTime, time.Hour, 200 * ms, 200 * ms},
+		"overlapping writes": {0, 60 * ms, 200 * ms, 60 * ms},
+		"steady load":        {averagingTime, decayInterval, ms, averagingTime},
+		"after a stall":      {averagingTime, 10 * time.Second, 10 * time.Second, averagingTime},
+	} {
+		h := history{storingTime: test.before}.afterDecay(test.elapsed, test.took)
+		require.Equal(t, test.want, h.storingTime, name)
+	}
 }
 
 func TestIsDistant(t *testing.T) {

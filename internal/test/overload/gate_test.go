@@ -203,3 +203,18 @@ func TestSmallBuffersRefuseNoSteadyBatchesToDistantOwners(t *testing.T) {
 		require.GreaterOrEqual(c.T, batches.percentServed(), 98)
 	})
 }
+
+// The workers' batches would fill a WAL buffer twice, but are mostly on their way.
+func TestShortImportToDistantOwnersStartsAtItsRate(t *testing.T) {
+	distance := func(from, to int) time.Duration {
+		if from == to {
+			return 0
+		}
+		return 50 * time.Millisecond
+	}
+	setup{speed: equalVolumes(1e9), memory: 32 << 20, distance: distance}.run(t, 1, func(c *kvtest.Cluster) {
+		r := load{workers: 48, batches: 480, keysPerBatch: 12, coordinators: 1}.run(c)
+		c.T.Log(r)
+		require.Less(c.T, r.took, 1600*time.Millisecond)
+	})
+}
