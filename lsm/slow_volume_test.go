@@ -34,6 +34,7 @@ func TestNextPieceBytes(t *testing.T) {
 		{"a fast piece on a hard disk", 4 * mib, 4 * mib, 60 * ms, 10 * ms, 20 * ms, 5 * mib},
 		{"a limited volume with a high latency", 0, 5 * mib, 400 * ms, 40 * ms, 0, mib},
 		{"a WAL that is slower than the manifest", 0, 5 * mib, 400 * ms, 40 * ms, -30 * ms, mib},
+		{"a volume that was busy during Open", 0, 32 * mib, 800 * ms, ms, 300 * ms, mib},
 		{"the end of a table", 4 * mib, mib, time.Second, ms, 0, 4 * mib},
 		{"a fast piece", 4 * mib, 4 * mib, 10 * ms, ms, 0, 5 * mib},
 		{"a volume that has recovered", 65 * mib, 65 * mib, 10 * ms, ms, 0, 0},
