@@ -41,7 +41,7 @@ func (t tlsFiles) newReloader(log *slog.Logger, warnings *settings.Warnings, pre
 
 // loadOnce loads the files once, for a client command, and prints any warnings. It returns nil if no files are configured.
 func (t tlsFiles) loadOnce(out *output, prefix string) (*tls.Config, error) {
-	var warnings settings.Warnings
+	warnings := settings.Warnings{ReadOnce: true}
 	current, err := t.newReloader(slog.New(slog.DiscardHandler), &warnings, prefix)
 	if current == nil {
 		return nil, err

@@ -15,8 +15,9 @@ import (
 // pemMarker matches the start of a block's first or last line, wherever it stands.
 var pemMarker = regexp.MustCompile(`-{3,} ?(BEGIN|END)`)
 
-// bannerLine matches the rest of a line that only decorates a file. Unlike a block's line, it has a space before its dashes.
-var bannerLine = regexp.MustCompile(`^[^\n-]* -{3,}`)
+// bannerLine matches the rest of a line that only decorates a file. Unlike a block's line, it has a space before its dashes,
+// or lower-case letters.
+var bannerLine = regexp.MustCompile(`^[^\n-]*( -{3,}|[a-z])`)
 
 // A pemBlock is a part of a file that was meant as a PEM block.
 type pemBlock struct {

@@ -40,6 +40,7 @@ func TestIgnoredBlockOfCAFileIsAWarning(t *testing.T) {
 		"sound":         {second, ""},
 		"with a key":    {key, ""},
 		"with text":     {"subject=CN = second\n" + strings.TrimSpace(second), ""},
+		"open banner":   {"--- BEGIN company roots\n" + second, ""},
 		"with banners":  {"--- BEGIN company roots ---\n" + second + "------ END OF FILE ------\n", ""},
 		"CRLF":          {strings.ReplaceAll(second, "\n", "\r\n"), ""},
 		"commented out": {"# " + strings.Join(lines, "# "), ""},
@@ -98,4 +99,16 @@ func TestErrorNamesUnusableKey(t *testing.T) {
 		require.ErrorContains(t, err, test.want)
 		require.ErrorContains(t, err, keyFile)
 	}
+}
+
+// A pipe is empty when it is read a second time.
+func TestFileThatIsReadOnceMayBeEmptyAfterwards(t *testing.T) {
+	cert, _ := newKeyPair(t)
+	file := writeTempFile(t, cert)
+	warnings := Warnings{ReadOnce: true}
+	current, err := NewCAReloader(slog.New(slog.DiscardHandler), &warnings, "setting", file)
+	require.NoError(t, err)
+	require.NoError(t, os.Truncate(file, 0))
+	require.Empty(t, warnings.All())
+	require.NotNil(t, current())
 }

@@ -8,6 +8,9 @@ import (
 // Warnings collects configuration problems that do not stop a node from running. The node's status shows each
 // warning while it applies. The zero value is empty, and a nil *Warnings discards what is added.
 type Warnings struct {
+	// ReadOnce keeps files from being read again. A short command sets it, because its files may be pipes.
+	ReadOnce bool
+
 	mu struct {
 		sync.Mutex
 		checks []func() string
