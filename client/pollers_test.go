@@ -71,3 +71,27 @@ func TestManyWorkersDoNotStarveEarlierCalls(t *testing.T) {
 		require.Less(t, failed.Load(), int64(20))
 	})
 }
+
+// The simulated network drops a call whose ID is far older than the newest, as a duplicate.
+func TestBurstThroughAFullConnectionLosesNoCall(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
+	kvtest.Run(t, 1, &kvtest.Options{Nodes: 3}, func(c *kvtest.Cluster) {
+		c.Ready()
+		cl := c.Client(nil)
+		for i := range c.Nodes() {
+			c.SlowDisk(i, 20*time.Millisecond)
+		}
+		time.Sleep(2 * time.Second)
+		var burst sync.WaitGroup
+		var failed atomic.Int64
+		for i := range 6000 {
+			burst.Go(func() {
+				if errorOf(cl.Put(ctx, key(i), nil)) != nil {
+					failed.Add(1)
+				}
+			})
+		}
+		burst.Wait()
+		require.Zero(t, failed.Load())
+	})
+}
