@@ -96,3 +96,17 @@ func TestSimForwardSucceedsRightAfterAStepOfTheOwnersClock(t *testing.T) {
 		require.NoError(c.T, putWithin(200*time.Millisecond, sender, "after"))
 	})
 }
+
+// A member that is overloaded must not get each write twice.
+func TestSimRefusedForwardWithTimeToSpareIsNotSentAgain(t *testing.T) {
+	forEachForwarding(t, func(c *kvtest.Cluster, sender, _ *kvstore.DB) {
+		c.Skew(1, 0)
+		time.Sleep(5 * time.Second)
+		require.NoError(c.T, putWithin(time.Second, sender, "before"))
+		// The step makes the owner refuse the write with the same status as an overload does.
+		c.Skew(0, time.Minute)
+		before := sender.Metrics().Forwards
+		require.Error(c.T, putWithin(5*time.Second, sender, "after"))
+		require.Equal(c.T, before+1, sender.Metrics().Forwards)
+	})
+}
