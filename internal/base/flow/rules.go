@@ -26,6 +26,8 @@ const (
 	maxCostRatio = 4
 	// maxFill is the part of an owner's buffer that the bulk writes of all coordinators may fill.
 	maxFill = 0.85
+	// backlogFactor is how many times the others' backlog a full owner must have before a batch goes without it.
+	backlogFactor = 4
 	// minDistance is the round trip from which an owner can count as distant, and distanceDivisor relates it to a timeout.
 	minDistance     = 10 * time.Millisecond
 	distanceDivisor = 32
@@ -235,6 +237,12 @@ func findObstacles(owners []ownerState) (indexes []int) {
 		}
 	}
 	return indexes
+}
+
+// isNearlyAsFull reports whether an owner has too much backlog to make up for one that a batch skips. Among such owners,
+// different batches would skip different ones, and every buffer would overflow.
+func isNearlyAsFull(backlog, skippedBacklog int64) bool {
+	return backlogFactor*backlog > skippedBacklog
 }
 
 // decayAfter returns the factor by which a sum with the given time constant shrinks in the elapsed time.

@@ -222,3 +222,9 @@ func TestFindObstacles(t *testing.T) {
 		require.Equal(t, test.want, findObstacles(test.owners), name)
 	}
 }
+
+func TestIsNearlyAsFull(t *testing.T) {
+	for backlog, want := range map[int64]bool{0: false, 200: false, 201: true, 800: true, 900: true} {
+		require.Equal(t, want, isNearlyAsFull(backlog, 800), backlog)
+	}
+}

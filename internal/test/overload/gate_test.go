@@ -218,3 +218,43 @@ func TestShortImportToDistantOwnersStartsAtItsRate(t *testing.T) {
 		require.Less(c.T, r.took, 1600*time.Millisecond)
 	})
 }
+
+// The stall overflows the WAL buffers, which hold less than the batches that are on their way.
+func TestStallDoesNotThrottleBatchesToDistantOwnersForLong(t *testing.T) {
+	distance := func(from, to int) time.Duration {
+		if from == to {
+			return 0
+		}
+		return 50 * time.Millisecond
+	}
+	setup{speed: equalVolumes(1e9), memory: 32 << 20, distance: distance}.run(t, 1, func(c *kvtest.Cluster) {
+		apply := func(i int) error {
+			return applyWithin(2*time.Second, node(c, 0), fmt.Sprint(i%100), 12, kvstore.Quorum)
+		}
+		batches := beside(5*time.Millisecond, apply, func() {
+			time.Sleep(2 * time.Second)
+			slowAllDisks(c, 500*time.Millisecond)
+			time.Sleep(100 * time.Millisecond)
+			slowAllDisks(c, 0)
+			time.Sleep(6 * time.Second)
+		})
+		require.Greater(c.T, batches.percentServed(), 90)
+	})
+}
+
+// The client splits each batch among the nodes, so each part has other owners that it could skip.
+func TestBurstThroughAClientIsStoredByEqualOwners(t *testing.T) {
+	setup{nodes: 7, speed: equalVolumes(40e6), memory: 64 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		client := c.Client(nil)
+		time.Sleep(2 * time.Second)
+		var batches tally
+		together(300, func(i int) {
+			var b kvstore.Batch
+			for k := i * 20; k < (i+1)*20; k++ {
+				b.Put(fmt.Sprint(k), value(k, 3000))
+			}
+			batches.measure(func() error { return client.Apply(ctx, &b) })
+		})
+		require.GreaterOrEqual(c.T, batches.percentServed(), 95)
+	})
+}
