@@ -53,16 +53,20 @@ func TestOtherWritesShrinkTheWindow(t *testing.T) {
 		g := newGate()
 		owner := new(Owner)
 		large := func() *Batch {
-			b := newBatch(sharedBufferBytes, 0, owner)
-			b.Buffer.Bytes = 10 * sharedBufferBytes
+			b := newBatch(minSharedWindow, 0, owner)
+			b.Buffer.Bytes = 10 * minSharedWindow
 			return b
 		}
 		owner.Writes.RecordStored(g.Now(), ms, kB)
 		require.Zero(t, enter(t.Context(), g, large(), time.Second))
 		require.Zero(t, enter(t.Context(), g, large(), time.Second), "this is only a burst")
 		time.Sleep(maxBurstTime)
+		owner.Writes.RecordStored(g.Now(), ms, kB)
 		require.Equal(t, []*Owner{owner}, g.Enter(t.Context(), large(), time.Second))
+		time.Sleep(CalmTime)
+		require.Zero(t, enter(t.Context(), g, large(), time.Second), "the owner is silent")
 		time.Sleep(sharingTime)
+		owner.Bulk.RecordStored(g.Now(), ms, kB)
 		require.Zero(t, enter(t.Context(), g, large(), time.Second), "the other writes have ended")
 	})
 }
@@ -74,8 +78,8 @@ func TestLoadOfLargeBatchesIsNoSeriesOfBursts(t *testing.T) {
 		owner.Writes.RecordStored(g.Now(), ms, kB)
 		var batches [3]*Batch
 		for i := range batches {
-			batches[i] = newBatch(sharedBufferBytes, 0, owner)
-			batches[i].Buffer.Bytes = 10 * sharedBufferBytes
+			batches[i] = newBatch(minSharedWindow, 0, owner)
+			batches[i].Buffer.Bytes = 10 * minSharedWindow
 		}
 		require.Zero(t, enter(t.Context(), g, batches[0], time.Second))
 		time.Sleep(maxBurstTime)

@@ -31,10 +31,10 @@ const (
 	// minDistance is the round trip from which an owner can count as distant, and distanceDivisor relates it to a timeout.
 	minDistance     = 10 * time.Millisecond
 	distanceDivisor = 32
-	// sharedBufferBytes is the most that bulk writes use of a buffer beside other writes, because those queue behind them.
-	sharedBufferBytes = 3 << 20
+	// minSharedWindow is what a coordinator's bulk writes may use of a buffer beside other writes, which queue behind them.
+	minSharedWindow = 384 << 10
 	// maxSharedQueueTime lets that part grow with an owner's rate, so that slow syncs alone do not hold a load back.
-	maxSharedQueueTime = 100 * time.Millisecond
+	maxSharedQueueTime = 200 * time.Millisecond
 	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
 	maxBurstTime = 500 * time.Millisecond
 	// sharingTime is how long a buffer counts as shared after the last other write. It spans the pause between the renewals of a lock.
@@ -197,8 +197,7 @@ func mustShare(loadTime, sinceOtherWrite time.Duration) bool {
 
 // sharedWindow is like window, but keeps the owner's queue short for other writes. inTransit is the owner's costInTransit.
 func (b Buffer) sharedWindow(own, foreign, inTransit float64) float64 {
-	part := Buffer{Bytes: sharedBufferBytes, Coordinators: b.Coordinators}
-	return min(b.window(own, foreign), max(part.window(own, foreign), inTransit))
+	return min(b.window(own, foreign), max(minSharedWindow, inTransit))
 }
 
 // isDistant reports whether a batch should avoid waiting for an owner's window, which costs it at least a round trip. A patient

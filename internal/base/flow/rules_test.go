@@ -145,11 +145,11 @@ func TestSharedWindow(t *testing.T) {
 		bufferBytes              int64
 		foreign, inTransit, want float64
 	}{
-		"a slow volume":    {large, 0, 1000 * kB, maxFill * sharedBufferBytes},
-		"one of two loads": {large, 1e12, 0, maxFill * sharedBufferBytes / 2},
+		"a slow volume":    {large, 0, 100 * kB, minSharedWindow},
+		"one of two loads": {large, 1e12, 1e9, maxFill * large / 2},
 		"slow syncs":       {large, 0, 8000 * kB, 8000 * kB},
 		"a fast volume":    {large, 0, 1e9, maxFill * large},
-		"a small buffer":   {1000 * kB, 0, 0, 850 * kB},
+		"a small buffer":   {100 * kB, 0, 0, 85 * kB},
 	} {
 		buffer := Buffer{Bytes: test.bufferBytes, Coordinators: 5}
 		require.InDelta(t, test.want, buffer.sharedWindow(1e12, test.foreign, test.inTransit), 1, name)
@@ -158,7 +158,7 @@ func TestSharedWindow(t *testing.T) {
 
 func TestCostInTransit(t *testing.T) {
 	const perSecond = 20e6
-	for fastest, want := range map[time.Duration]float64{0: 2e6, 50 * ms: 4e6, 200 * ms: 10e6} {
+	for fastest, want := range map[time.Duration]float64{0: 4e6, 50 * ms: 6e6, 200 * ms: 12e6} {
 		h := history{storedCost: perSecond * averagingTime.Seconds(), storingTime: averagingTime, fastest: fastest}
 		require.InDelta(t, want, h.costInTransit(), 1, fastest)
 	}
