@@ -18,14 +18,15 @@ func diskProblems(r diskhealth.Report, refusesWrites, hasReplicas bool) (all []c
 		all = append(all, condition.NewUnlogged(name, summary, advice).WithUrgency(condition.Listed))
 	}
 	switch {
-	case len(r.Unreadable) > 0:
-		wayOut := "If the disk is permanently damaged, restore a backup, since no other node has this data"
-		if hasReplicas {
-			wayOut = fmt.Sprintf("If the disk is permanently damaged and this problem stays although all members are up, stop the node, "+
-				"add .damaged to the name of %s, and start the node, which loses the writes that only this file has", r.Unreadable[0].Name)
-		}
+	case len(r.Unreadable) > 0 && !hasReplicas:
 		add("disk-errors", "this node cannot read some of its tables", fmt.Errorf("tables cannot be read, and are kept; "+
-			"check that the volume of this node is mounted and sound. %s: %w", wayOut, r.Unreadable[0].Err))
+			"check that the volume of this node is mounted and sound. If the disk is permanently damaged, restore a backup, "+
+			"since no other node has this data: %w", r.Unreadable[0].Err))
+	case len(r.Unreadable) > 0:
+		add("disk-errors", "this node cannot read some of its tables", fmt.Errorf("tables cannot be read, and are kept; "+
+			"check that the volume of this node is mounted and sound. If the disk is permanently damaged and this problem stays "+
+			"although all members are up, stop the node, add .damaged to the name of %s, and start the node, which loses "+
+			"the writes that only this file has: %w", r.Unreadable[0].Name, r.Unreadable[0].Err))
 	case r.Retrying != nil && !refusesWrites:
 		add("disk-errors", "this node has disk errors", fmt.Errorf("background work has failed with a disk error and will be retried; "+
 			"check the volume of this node before it has to refuse writes: %w", r.Retrying))
