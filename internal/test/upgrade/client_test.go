@@ -14,7 +14,6 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/client"
 	"example.com/kvstore/internal/test/launch"
-	"example.com/kvstore/internal/wire"
 )
 
 // testClient checks that a client explains why an old node cannot serve it, and works without that node.
@@ -87,8 +86,8 @@ func testRefusedClient(t *testing.T, before, _ build) {
 	retries := host.must(t, question{Do: "expect refusals", Key: "k", Value: addr, Delta: calls}).Count
 	require.Positive(t, retries)
 	require.Less(t, retries, int64(calls/2))
-	// The client also probes a node at which its calls fail, at most once after each heartbeat.
+	// The client also probes a node at which its calls fail, at most once a second.
 	probes := int64(db.Metrics().RefusedCalls) - calls - retries
 	require.GreaterOrEqual(t, probes, int64(0))
-	require.LessOrEqual(t, probes, 1+int64(time.Since(began)/wire.Heartbeat))
+	require.LessOrEqual(t, probes, 1+int64(time.Since(began)/time.Second))
 }
