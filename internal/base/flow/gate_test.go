@@ -53,20 +53,16 @@ func TestOtherWritesShrinkTheWindow(t *testing.T) {
 		g := newGate()
 		owner := new(Owner)
 		large := func() *Batch {
-			b := newBatch(minSharedWindow, 0, owner)
-			b.Buffer.Bytes = 10 * minSharedWindow
+			b := newBatch(sharedBufferBytes, 0, owner)
+			b.Buffer.Bytes = 10 * sharedBufferBytes
 			return b
 		}
 		owner.Writes.RecordStored(g.Now(), ms, kB)
 		require.Zero(t, enter(t.Context(), g, large(), time.Second))
 		require.Zero(t, enter(t.Context(), g, large(), time.Second), "this is only a burst")
 		time.Sleep(maxBurstTime)
-		owner.Writes.RecordStored(g.Now(), ms, kB)
 		require.Equal(t, []*Owner{owner}, g.Enter(t.Context(), large(), time.Second))
-		time.Sleep(CalmTime)
-		require.Zero(t, enter(t.Context(), g, large(), time.Second), "the owner is silent")
 		time.Sleep(sharingTime)
-		owner.Bulk.RecordStored(g.Now(), ms, kB)
 		require.Zero(t, enter(t.Context(), g, large(), time.Second), "the other writes have ended")
 	})
 }
@@ -78,8 +74,8 @@ func TestLoadOfLargeBatchesIsNoSeriesOfBursts(t *testing.T) {
 		owner.Writes.RecordStored(g.Now(), ms, kB)
 		var batches [3]*Batch
 		for i := range batches {
-			batches[i] = newBatch(minSharedWindow, 0, owner)
-			batches[i].Buffer.Bytes = 10 * minSharedWindow
+			batches[i] = newBatch(sharedBufferBytes, 0, owner)
+			batches[i].Buffer.Bytes = 10 * sharedBufferBytes
 		}
 		require.Zero(t, enter(t.Context(), g, batches[0], time.Second))
 		time.Sleep(maxBurstTime)

@@ -31,8 +31,8 @@ const (
 	// minDistance is the round trip from which an owner can count as distant, and distanceDivisor relates it to a timeout.
 	minDistance     = 10 * time.Millisecond
 	distanceDivisor = 32
-	// minSharedWindow is what a coordinator's bulk writes may use of a buffer beside other writes, which queue behind them.
-	minSharedWindow = 384 << 10
+	// sharedBufferBytes is the most that bulk writes use of a buffer beside other writes, because those queue behind them.
+	sharedBufferBytes = 3 << 20
 	// maxSharedQueueTime lets that part grow with an owner's rate, so that slow syncs alone do not hold a load back.
 	maxSharedQueueTime = 200 * time.Millisecond
 	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
@@ -197,7 +197,8 @@ func mustShare(loadTime, sinceOtherWrite time.Duration) bool {
 
 // sharedWindow is like window, but keeps the owner's queue short for other writes. inTransit is the owner's costInTransit.
 func (b Buffer) sharedWindow(own, foreign, inTransit float64) float64 {
-	return min(b.window(own, foreign), max(minSharedWindow, inTransit))
+	part := Buffer{Bytes: sharedBufferBytes, Coordinators: b.Coordinators}
+	return min(b.window(own, foreign), max(part.window(own, foreign), inTransit))
 }
 
 // isDistant reports whether a batch should avoid waiting for an owner's window, which costs it at least a round trip. A patient

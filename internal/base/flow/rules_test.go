@@ -145,11 +145,11 @@ func TestSharedWindow(t *testing.T) {
 		bufferBytes              int64
 		foreign, inTransit, want float64
 	}{
-		"a slow volume":    {large, 0, 100 * kB, minSharedWindow},
-		"one of two loads": {large, 1e12, 1e9, maxFill * large / 2},
+		"a slow volume":    {large, 0, 1000 * kB, maxFill * sharedBufferBytes},
+		"one of two loads": {large, 1e12, 0, maxFill * sharedBufferBytes / 2},
 		"slow syncs":       {large, 0, 8000 * kB, 8000 * kB},
 		"a fast volume":    {large, 0, 1e9, maxFill * large},
-		"a small buffer":   {100 * kB, 0, 0, 85 * kB},
+		"a small buffer":   {1000 * kB, 0, 0, 850 * kB},
 	} {
 		buffer := Buffer{Bytes: test.bufferBytes, Coordinators: 5}
 		require.InDelta(t, test.want, buffer.sharedWindow(1e12, test.foreign, test.inTransit), 1, name)

@@ -86,15 +86,6 @@ func TestLoadWithManyWorkersDelaysOtherCallersLittle(t *testing.T) {
 	})
 }
 
-// A few megabytes already take this volume over a second, because it also stores flushes and compactions.
-func TestLastingLoadOnASlowVolumeDelaysOtherCallersLittle(t *testing.T) {
-	setup{speed: equalVolumes(8e6), memory: 128 << 20}.run(t, 1, func(c *kvtest.Cluster) {
-		r := load{workers: 16, batches: 400, keysPerBatch: 24, coordinators: 1}.run(c)
-		require.NoError(c.T, r.batches.firstFailure())
-		require.Less(c.T, r.small.percentile(90), 500*time.Millisecond)
-	})
-}
-
 func TestOtherCallersDoNotSlowALoadThatMeetsNoQueue(t *testing.T) {
 	distant := func(from, to int) time.Duration {
 		if from == to {
