@@ -85,6 +85,48 @@ func TestLoadOfLargeBatchesIsNoSeriesOfBursts(t *testing.T) {
 	})
 }
 
+func TestOwnerThatIdlesWhileBatchesWaitBeginsNoBurst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGate()
+		fast := new(Owner)
+		first := newBatch(500*kB, 0, fast, new(Owner))
+		g.Enter(t.Context(), first, time.Minute)
+		time.AfterFunc(time.Second, func() { g.Release(first.Parts[0], true) })
+		time.AfterFunc(2*time.Second, func() { g.Release(first.Parts[1], true) })
+		require.Equal(t, 2*time.Second, enter(t.Context(), g, newBatch(500*kB, 0, fast, first.Parts[1].Owner), time.Minute))
+		require.Equal(t, now, fast.busySince)
+	})
+}
+
+func TestFailureOfAnotherCallDelaysABatchByHalfItsTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGate()
+		owner := new(Owner)
+		large := func() *Batch {
+			b := newBatch(sharedBufferBytes, 0, owner)
+			b.Buffer.Bytes = 10 * sharedBufferBytes
+			return b
+		}
+		g.Enter(t.Context(), large(), time.Second)
+		owner.Bulk.Charge(1, sharedBufferBytes)
+		time.Sleep(time.Second)
+		g.RecordOtherFailure(owner, time.Second)
+		require.Equal(t, 4*time.Second, enter(t.Context(), g, large(), 8*time.Second))
+		time.Sleep(crowdedTime)
+		require.Zero(t, enter(t.Context(), g, large(), 8*time.Second))
+	})
+}
+
+func TestOtherWritesUnderWayUseTheWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGate()
+		owner := new(Owner)
+		owner.Writes.Charge(100, 700*kB)
+		require.Empty(t, g.Enter(t.Context(), newBatch(100*kB, 0, owner), time.Second))
+		require.Equal(t, []*Owner{owner}, g.Enter(t.Context(), newBatch(100*kB, 0, owner), time.Second))
+	})
+}
+
 func TestGateWaitsForNoSpareOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate()

@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"math"
 	"time"
 )
@@ -18,6 +19,9 @@ const (
 	minBacklog = 64 << 10
 	// timeLeftDivisor limits a queue to a part of a write's time. The rest is left for stalls, and for a second round trip.
 	timeLeftDivisor = 4
+	// latencyFactor is how many times an owner's lowest latency a limit adds. A write can wait for one sync before its own, and the
+	// rest lets the rate grow.
+	latencyFactor = 4
 	// overflowDivisor leaves most of a buffer for the slowest owner, which also gets the writes that the others can take.
 	overflowDivisor = 12
 	// relaxTime is the time in which the limit after an overflow doubles.
@@ -34,11 +38,16 @@ const (
 	// sharedBufferBytes is the most that bulk writes use of a buffer beside other writes, because those queue behind them.
 	sharedBufferBytes = 3 << 20
 	// maxSharedQueueTime lets that part grow with an owner's rate, so that slow syncs alone do not hold a load back.
-	maxSharedQueueTime = 200 * time.Millisecond
+	maxSharedQueueTime = 100 * time.Millisecond
 	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
 	maxBurstTime = 500 * time.Millisecond
 	// sharingTime is how long a buffer counts as shared after the last other write. It spans the pause between the renewals of a lock.
 	sharingTime = 10 * time.Second
+	// crowdedWindowBytes replaces sharedBufferBytes for crowdedTime once another call has failed behind a load.
+	crowdedWindowBytes = 384 << 10
+	crowdedTime        = 2 * time.Minute
+	// minCrowdedWait is the shortest timeout that a smaller window can help to meet.
+	minCrowdedWait = 250 * time.Millisecond
 )
 
 // A history describes what became of the recent writes to one owner.
@@ -127,16 +136,22 @@ func (h history) limit(now, timeLeft time.Duration) float64 {
 	if !h.isLimited(now) || timeLeft/2 > h.longestWait {
 		return math.Inf(1)
 	}
-	// A write takes time even without a queue. A limit that ignored this would lower the rate, and so lower itself.
-	queued := timeLeft / timeLeftDivisor
-	storedInTime := h.costStoredIn(queued + min(h.fastest, queued))
-	return min(max(storedInTime, minBacklog), h.limitAfterOverflow(now))
+	allowed := timeLeft / timeLeftDivisor
+	// A write takes time even without a queue. A limit that ignored this would lower the rate, and so lower itself. However, the
+	// queue must drain first.
+	if hasRecovered := h.storedSentAt > h.failedAt; hasRecovered {
+		allowed += latencyFactor * h.fastest
+	}
+	return min(max(h.costStoredIn(allowed), minBacklog), h.limitAfterOverflow(now))
 }
 
 // costInTransit returns what the owner has unanswered at its current rate, if writes wait for at most maxSharedQueueTime in a queue.
-// Each write may also wait for one sync before its own.
-func (h history) costInTransit() float64 {
-	return h.costStoredIn(2*h.fastest + maxSharedQueueTime)
+// Each write may also wait for one sync before its own, and a third lets the rate grow.
+//
+// A lasting load raises its own lowest latency, and so would raise its window. otherFastest is that of the other writes, or 0.
+func (h history) costInTransit(otherFastest time.Duration) float64 {
+	fastest := min(h.fastest, cmp.Or(otherFastest, Forever))
+	return h.costStoredIn(3*fastest + maxSharedQueueTime)
 }
 
 // costOnTheWire returns what may be on its way to the owner and back, where it takes no space in the buffer. It exceeds the current
@@ -190,6 +205,13 @@ func (b Buffer) window(own, foreign float64) float64 {
 	return max(b.share(), maxFill*float64(b.Bytes)*own/(own+foreign+1))
 }
 
+// isCrowdedOut reports whether a call that has waited in vain for an owner might have succeeded beside fewer bulk writes.
+// backlog is the cost of those from this coordinator, and ownFraction is its part of all bulk traffic.
+func isCrowdedOut(waited time.Duration, backlog int64, ownFraction float64) bool {
+	isLarge := backlog > crowdedWindowBytes && float64(backlog) > ownFraction*sharedBufferBytes/2
+	return waited >= minCrowdedWait && isLarge
+}
+
 // mustShare reports whether a load must leave space for other writes. A burst need not, because it soon ends by itself.
 func mustShare(loadTime, sinceOtherWrite time.Duration) bool {
 	return loadTime >= maxBurstTime && sinceOtherWrite < sharingTime
@@ -199,6 +221,12 @@ func mustShare(loadTime, sinceOtherWrite time.Duration) bool {
 func (b Buffer) sharedWindow(own, foreign, inTransit float64) float64 {
 	part := Buffer{Bytes: sharedBufferBytes, Coordinators: b.Coordinators}
 	return min(b.window(own, foreign), max(part.window(own, foreign), inTransit))
+}
+
+// mustGiveWay reports whether a batch must keep to crowdedWindowBytes. It does so for only half of its time, so that the failures
+// of other calls delay a load but do not get it refused.
+func mustGiveWay(loadTime, sinceCrowdedOut, waited, timeout time.Duration) bool {
+	return loadTime >= maxBurstTime && sinceCrowdedOut < crowdedTime && waited < timeout/2
 }
 
 // isDistant reports whether a batch should avoid waiting for an owner's window, which costs it at least a round trip. A patient

@@ -74,6 +74,13 @@ func TestLimit(t *testing.T) {
 			h.reachedAt = now - ms
 		}
 	}
+	slowSyncs := func(storedSentAgo time.Duration) func(*history) {
+		return func(h *history) {
+			h.fastest = 100 * ms
+			h.failedAt = now - 500*ms
+			h.storedSentAt = now - storedSentAgo
+		}
+	}
 	for name, test := range map[string]struct {
 		change   func(h *history)
 		timeLeft time.Duration
@@ -83,8 +90,8 @@ func TestLimit(t *testing.T) {
 		"a quarter of the time":  {nil, time.Second, 250 * kB},
 		"twice as patient":       {nil, 2 * time.Second, 500 * kB},
 		"much more patient":      {nil, 3 * time.Second, unlimited},
-		"slow syncs":             {func(h *history) { h.fastest = 100 * ms }, time.Second, 350 * kB},
-		"a standing queue":       {func(h *history) { h.fastest = 900 * ms }, time.Second, 500 * kB},
+		"slow syncs":             {slowSyncs(200 * ms), time.Second, 650 * kB},
+		"not yet recovered":      {slowSyncs(600 * ms), time.Second, 250 * kB},
 		"no rate":                {func(h *history) { h.storedCost = 0 }, time.Second, minBacklog},
 		"calm":                   {func(h *history) { h.limitedAt = now - CalmTime }, time.Second, unlimited},
 		"still reached":          {reached(10 * time.Second), time.Second, 250 * kB},
@@ -156,11 +163,51 @@ func TestSharedWindow(t *testing.T) {
 	}
 }
 
+func TestIsCrowdedOut(t *testing.T) {
+	for name, test := range map[string]struct {
+		waited      time.Duration
+		backlog     int64
+		ownFraction float64
+		want        bool
+	}{
+		"behind a load":         {time.Second, 2000 * kB, 1, true},
+		"at a full buffer":      {Forever, 2000 * kB, 1, true},
+		"an impatient caller":   {100 * ms, 2000 * kB, 1, false},
+		"beside a few batches":  {time.Second, 1000 * kB, 1, false},
+		"behind one of three":   {time.Second, 800 * kB, 0.33, true},
+		"behind another's load": {time.Second, 100 * kB, 0.01, false},
+	} {
+		require.Equal(t, test.want, isCrowdedOut(test.waited, test.backlog, test.ownFraction), name)
+	}
+}
+
+func TestMustGiveWay(t *testing.T) {
+	for name, test := range map[string]struct {
+		loadTime, sinceCrowdedOut, waited time.Duration
+		want                              bool
+	}{
+		"a call has failed":     {time.Second, time.Second, 0, true},
+		"nothing has failed":    {time.Second, Forever, 0, false},
+		"the failure is old":    {time.Hour, crowdedTime, 0, false},
+		"a burst":               {100 * ms, time.Second, 0, false},
+		"half its time is gone": {time.Minute, time.Second, 5 * time.Second, false},
+	} {
+		require.Equal(t, test.want, mustGiveWay(test.loadTime, test.sinceCrowdedOut, test.waited, 10*time.Second), name)
+	}
+}
+
 func TestCostInTransit(t *testing.T) {
-	const perSecond = 20e6
-	for fastest, want := range map[time.Duration]float64{0: 4e6, 50 * ms: 6e6, 200 * ms: 12e6} {
-		h := history{storedCost: perSecond * averagingTime.Seconds(), storingTime: averagingTime, fastest: fastest}
-		require.InDelta(t, want, h.costInTransit(), 1, fastest)
+	for name, test := range map[string]struct {
+		fastest, otherFastest time.Duration
+		want                  float64
+	}{
+		"fast syncs":         {0, 0, 2e6},
+		"slow syncs":         {50 * ms, 60 * ms, 5e6},
+		"no other writes":    {200 * ms, 0, 14e6},
+		"the load's backlog": {900 * ms, 50 * ms, 5e6},
+	} {
+		h := history{storedCost: 20e6 * averagingTime.Seconds(), storingTime: averagingTime, fastest: test.fastest}
+		require.InDelta(t, test.want, h.costInTransit(test.otherFastest), 1, name)
 	}
 }
 

@@ -87,12 +87,7 @@ func TestLoadWithManyWorkersDelaysOtherCallersLittle(t *testing.T) {
 }
 
 func TestOtherCallersDoNotSlowALoadThatMeetsNoQueue(t *testing.T) {
-	distant := func(from, to int) time.Duration {
-		if from == to {
-			return 0
-		}
-		return 50 * time.Millisecond
-	}
+	distant := equalDistances(50 * time.Millisecond)
 	l := load{workers: 32, batches: 256, keysPerBatch: 48, coordinators: 1}
 	setup{speed: equalVolumes(1e9), memory: 1 << 30, distance: distant}.run(t, 1, func(c *kvtest.Cluster) {
 		require.Less(c.T, l.run(c).took, 2*time.Second, "distant owners")

@@ -28,6 +28,7 @@ type setup struct {
 	// memory is each node's MemoryBytes, which sets the size of its WAL buffer.
 	memory    int64
 	distance  func(from, to int) time.Duration
+	link      func(from, to int) kvtest.Link
 	configure func(node int, o *kvstore.Options)
 }
 
@@ -48,7 +49,7 @@ func (s setup) run(t *testing.T, seed uint64, scenario func(c *kvtest.Cluster)) 
 			s.configure(i, o)
 		}
 	}
-	options := &kvtest.Options{Nodes: cmp.Or(s.nodes, 3), Stall: time.Hour, Distance: s.distance, Configure: configure}
+	options := &kvtest.Options{Nodes: cmp.Or(s.nodes, 3), Stall: time.Hour, Distance: s.distance, Link: s.link, Configure: configure}
 	kvtest.Run(t, seed, options, func(c *kvtest.Cluster) {
 		c.Settle()
 		time.Sleep(5 * time.Second)
@@ -76,6 +77,16 @@ func refusedWrites(c *kvtest.Cluster) (refused int) {
 }
 
 func partitionOf(r *ring.Ring, key string) int { return r.Partition(ring.Token(key)) }
+
+// equalDistances returns a setup.distance that is the same between any two nodes.
+func equalDistances(d time.Duration) func(from, to int) time.Duration {
+	return func(from, to int) time.Duration {
+		if from == to {
+			return 0
+		}
+		return d
+	}
+}
 
 // A lockedLog collects log lines.
 type lockedLog struct {

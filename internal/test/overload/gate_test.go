@@ -170,12 +170,7 @@ func TestBurstBesideOtherWritesIsNotRefused(t *testing.T) {
 
 // The batches are three times as large as a WAL buffer, and have the time to wait for the windows.
 func TestPatientBurstOverflowsNoDistantOwner(t *testing.T) {
-	distance := func(from, to int) time.Duration {
-		if from == to {
-			return 0
-		}
-		return 20 * time.Millisecond
-	}
+	distance := equalDistances(20 * time.Millisecond)
 	setup{speed: equalVolumes(1e9), memory: 128 << 20, distance: distance}.run(t, 1, func(c *kvtest.Cluster) {
 		c.SlowDisk(1, 50*time.Millisecond)
 		c.SlowDisk(2, 50*time.Millisecond)
@@ -189,12 +184,7 @@ func TestPatientBurstOverflowsNoDistantOwner(t *testing.T) {
 
 // The batches that are on their way would fill a WAL buffer twice.
 func TestSmallBuffersRefuseNoSteadyBatchesToDistantOwners(t *testing.T) {
-	distance := func(from, to int) time.Duration {
-		if from == to {
-			return 0
-		}
-		return 100 * time.Millisecond
-	}
+	distance := equalDistances(100 * time.Millisecond)
 	setup{speed: equalVolumes(1e9), distance: distance}.run(t, 1, func(c *kvtest.Cluster) {
 		apply := func(i int) error {
 			return applyWithin(10*time.Second, node(c, 0), fmt.Sprint(i%10), 12, kvstore.Quorum)
@@ -206,12 +196,7 @@ func TestSmallBuffersRefuseNoSteadyBatchesToDistantOwners(t *testing.T) {
 
 // The workers' batches would fill a WAL buffer twice, but are mostly on their way.
 func TestShortImportToDistantOwnersStartsAtItsRate(t *testing.T) {
-	distance := func(from, to int) time.Duration {
-		if from == to {
-			return 0
-		}
-		return 50 * time.Millisecond
-	}
+	distance := equalDistances(50 * time.Millisecond)
 	setup{speed: equalVolumes(1e9), memory: 32 << 20, distance: distance}.run(t, 1, func(c *kvtest.Cluster) {
 		r := load{workers: 48, batches: 480, keysPerBatch: 12, coordinators: 1}.run(c)
 		c.T.Log(r)
@@ -221,12 +206,7 @@ func TestShortImportToDistantOwnersStartsAtItsRate(t *testing.T) {
 
 // The stall overflows the WAL buffers, which hold less than the batches that are on their way.
 func TestStallDoesNotThrottleBatchesToDistantOwnersForLong(t *testing.T) {
-	distance := func(from, to int) time.Duration {
-		if from == to {
-			return 0
-		}
-		return 50 * time.Millisecond
-	}
+	distance := equalDistances(50 * time.Millisecond)
 	setup{speed: equalVolumes(1e9), memory: 32 << 20, distance: distance}.run(t, 1, func(c *kvtest.Cluster) {
 		apply := func(i int) error {
 			return applyWithin(2*time.Second, node(c, 0), fmt.Sprint(i%100), 12, kvstore.Quorum)
@@ -256,5 +236,21 @@ func TestBurstThroughAClientIsStoredByEqualOwners(t *testing.T) {
 			batches.measure(func() error { return client.Apply(ctx, &b) })
 		})
 		require.GreaterOrEqual(c.T, batches.percentServed(), 95)
+	})
+}
+
+// Batches that overtake each other are superseded, and then repeat their writes one by one.
+func TestBurstOnRepeatedKeysIsStored(t *testing.T) {
+	setup{speed: equalVolumes(1e9), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		slowAllDisks(c, 10*time.Millisecond)
+		var batches tally
+		together(1000, func(i int) {
+			var b kvstore.Batch
+			for k := i * 10; k < (i+1)*10; k++ {
+				b.Put(fmt.Sprint(k%1000), value(k, 4000))
+			}
+			batches.measure(func() error { return node(c, i).Apply(ctx, &b) })
+		})
+		require.GreaterOrEqual(c.T, batches.percentServed(), 98)
 	})
 }

@@ -172,3 +172,21 @@ func TestLargeValuesCauseNoRefusalOfSmallWrites(t *testing.T) {
 		require.Less(c.T, unsent, small.served()/10)
 	})
 }
+
+// The stall sets a limit. Afterwards each batch waits for two syncs, which take over half of its time.
+func TestLimitAfterAStallDoesNotLowerItself(t *testing.T) {
+	setup{speed: equalVolumes(1e9), memory: 512 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		slowAllDisks(c, 130*time.Millisecond)
+		apply := func(i int) error {
+			return applyWithin(500*time.Millisecond, node(c, 0), fmt.Sprint(i%40), 12, kvstore.Quorum)
+		}
+		batches := beside(15*time.Millisecond, apply, func() {
+			time.Sleep(time.Second)
+			slowAllDisks(c, 700*time.Millisecond)
+			time.Sleep(time.Second)
+			slowAllDisks(c, 130*time.Millisecond)
+			time.Sleep(10 * time.Second)
+		})
+		require.Greater(c.T, batches.percentServed(), 60)
+	})
+}
