@@ -130,6 +130,9 @@ func (h history) isLimited(now time.Duration) bool {
 	return age(now, h.limitedAt) < maxLimitTime && age(now, max(h.limitedAt, h.reachedAt)) < CalmTime
 }
 
+// hasRecovered reports whether the owner has stored a write that was sent after the last failure.
+func (h history) hasRecovered() bool { return h.storedSentAt > h.failedAt }
+
 // limit returns the cost that the owner may have unanswered when a further write is sent.
 func (h history) limit(now, timeLeft time.Duration) float64 {
 	// The timeouts of much less patient callers say nothing about this write.
@@ -139,10 +142,19 @@ func (h history) limit(now, timeLeft time.Duration) float64 {
 	allowed := timeLeft / timeLeftDivisor
 	// A write takes time even without a queue. A limit that ignored this would lower the rate, and so lower itself. However, the
 	// queue must drain first.
-	if hasRecovered := h.storedSentAt > h.failedAt; hasRecovered {
+	if h.hasRecovered() {
 		allowed += latencyFactor * h.fastest
 	}
 	return min(max(h.costStoredIn(allowed), minBacklog), h.limitAfterOverflow(now))
+}
+
+// bulkLimit is like limit, for a batch. An owner keeps its rate while all its writes are late, and batches at that rate would
+// prevent its queue from draining.
+func (h history) bulkLimit(now, timeout time.Duration) float64 {
+	if h.hasRecovered() {
+		return h.limit(now, timeout)
+	}
+	return h.limit(now, timeout) / 2
 }
 
 // costInTransit returns what the owner has unanswered at its current rate, if writes wait for at most maxSharedQueueTime in a queue.

@@ -108,6 +108,14 @@ func TestLimit(t *testing.T) {
 	}
 }
 
+func TestBulkLimit(t *testing.T) {
+	h := history{storedCost: 750 * kB, storingTime: 750 * ms, limitedAt: now - ms, failedAt: now - 500*ms, longestWait: time.Second}
+	for storedSentAgo, want := range map[time.Duration]float64{200 * ms: 250 * kB, 600 * ms: 125 * kB} {
+		h.storedSentAt = now - storedSentAgo
+		require.InDelta(t, want, h.bulkLimit(now, time.Second), 1, storedSentAgo)
+	}
+}
+
 func TestOverflowRemembersTheHighestBacklogOfItsSeries(t *testing.T) {
 	h := history{}.afterOverflow(now, 900*kB)
 	require.EqualValues(t, 900*kB, h.afterOverflow(now+ms, kB).overflowBacklog)
