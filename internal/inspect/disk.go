@@ -13,20 +13,15 @@ const lostFileNotice = 24 * time.Hour
 
 // diskProblems returns the problems that a node's disk report shows. They are not logged, because the engine logs each
 // error itself. A failed write is omitted while the node refuses writes, which is a problem of its own.
-func diskProblems(r diskhealth.Report, refusesWrites, hasReplicas bool) (all []condition.Condition) {
+func diskProblems(r diskhealth.Report, refusesWrites bool) (all []condition.Condition) {
 	add := func(name, summary string, advice error) {
 		all = append(all, condition.NewUnlogged(name, summary, advice).WithUrgency(condition.Listed))
 	}
 	switch {
-	case len(r.Unreadable) > 0 && !hasReplicas:
-		add("disk-errors", "this node cannot read some of its tables", fmt.Errorf("tables cannot be read, and are kept; "+
-			"check that the volume of this node is mounted and sound. If the disk is permanently damaged, restore a backup, "+
-			"since no other node has this data: %w", r.Unreadable[0].Err))
 	case len(r.Unreadable) > 0:
 		add("disk-errors", "this node cannot read some of its tables", fmt.Errorf("tables cannot be read, and are kept; "+
-			"check that the volume of this node is mounted and sound. If the disk is permanently damaged and this problem stays "+
-			"although all members are up, stop the node, add .damaged to the name of %s, and start the node, which loses "+
-			"the writes that only this file has: %w", r.Unreadable[0].Name, r.Unreadable[0].Err))
+			"check that the volume of this node is mounted and sound. If the disk is permanently damaged, follow the section "+
+			"\"A table cannot be read\" in docs/faults.md: %w", r.Unreadable[0].Err))
 	case r.Retrying != nil && !refusesWrites:
 		add("disk-errors", "this node has disk errors", fmt.Errorf("background work has failed with a disk error and will be retried; "+
 			"check the volume of this node before it has to refuse writes: %w", r.Retrying))

@@ -11,16 +11,6 @@ import (
 	"example.com/kvstore/internal/base/diskhealth"
 )
 
-func TestUnreadableTableNamesWayOut(t *testing.T) {
-	report := diskhealth.Report{Unreadable: []diskhealth.Table{{Name: "data/7.table", Err: io.ErrUnexpectedEOF}}}
-	require.ErrorContains(t, diskProblems(report, false, true)[0].Advice, "add .damaged to the name of data/7.table")
-
-	// A node without replicas would not start without the table.
-	alone := diskProblems(report, false, false)[0].Advice
-	require.ErrorContains(t, alone, "restore a backup")
-	require.NotContains(t, alone.Error(), ".damaged")
-}
-
 func TestDiskProblems(t *testing.T) {
 	cause := io.ErrUnexpectedEOF
 	unreadable := []diskhealth.Table{{Err: cause}}
@@ -38,7 +28,7 @@ func TestDiskProblems(t *testing.T) {
 		"deleted yesterday":     {diskhealth.Report{LostFile: cause, LostFileAge: 25 * time.Hour}, false, nil},
 	} {
 		var names []string
-		for _, c := range diskProblems(test.report, test.refusesWrites, true) {
+		for _, c := range diskProblems(test.report, test.refusesWrites) {
 			names = append(names, c.Name)
 			require.ErrorIs(t, c.Advice, cause, name)
 			require.Equal(t, condition.Listed, c.Urgency, name)

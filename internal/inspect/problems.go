@@ -46,8 +46,7 @@ func (in *Inspector) ServingProblems(notReady error) (all []condition.Condition)
 			all = append(all, rebuildingProblem(v, in.store.Self.ID, lost))
 		}
 	}
-	hasReplicas := v != nil && len(v.Nodes) > 1 && v.Ring.Replicated()
-	all = append(all, diskProblems(in.store.Disk.Report(), in.refusesWrites(), hasReplicas)...)
+	all = append(all, diskProblems(in.store.Disk.Report(), in.refusesWrites())...)
 	all = append(all, in.stallReports()...)
 	all = append(all, in.refusalReports()...)
 	if f := in.gauges.Failures.LastMinute(); f.FailedCalls >= minFailedCalls && f.FailedKeys*keysPerFailure >= f.Keys {

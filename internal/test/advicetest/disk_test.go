@@ -20,18 +20,7 @@ var diskRows = []row{
 			w.refuse(2, vfs.OpRead, ".table", syscall.EIO)
 			w.Error(probe.Compact(w.Node(2).DB()))
 		},
-		says:   []string{"add .damaged to the name of"},
-		remedy: func(w *world) { w.mendDisk(w.speaker("is mounted and sound")) },
-	},
-	{
-		name: "the only member cannot read its tables",
-		cause: func(w *world) {
-			w.form(0)
-			w.NoError(probe.Flush(w.Node(0).DB()))
-			w.refuse(0, vfs.OpRead, ".table", syscall.EIO)
-			w.Error(probe.Compact(w.Node(0).DB()))
-		},
-		says:   []string{"since no other node has this data"},
+		says:   []string{"is mounted and sound", "A table cannot be read"},
 		remedy: func(w *world) { w.mendDisk(w.speaker("is mounted and sound")) },
 	},
 	{
