@@ -111,8 +111,8 @@ func TestFailureOfAnotherCallDelaysABatchByHalfItsTime(t *testing.T) {
 		owner.Bulk.Charge(1, sharedBufferBytes)
 		time.Sleep(time.Second)
 		g.RecordOtherFailure(owner, time.Second)
-		require.Equal(t, 4*time.Second, enter(t.Context(), g, large(), 8*time.Second))
-		time.Sleep(crowdedTime)
+		require.Equal(t, 400*ms, enter(t.Context(), g, large(), 800*ms))
+		time.Sleep(minCrowdedTime)
 		require.Zero(t, enter(t.Context(), g, large(), 8*time.Second))
 	})
 }
@@ -122,8 +122,8 @@ func TestOtherWritesUnderWayUseTheWindow(t *testing.T) {
 		g := newGate()
 		owner := new(Owner)
 		owner.Writes.Charge(100, 700*kB)
-		require.Empty(t, g.Enter(t.Context(), newBatch(100*kB, 0, owner), time.Second))
-		require.Equal(t, []*Owner{owner}, g.Enter(t.Context(), newBatch(100*kB, 0, owner), time.Second))
+		require.Empty(t, g.Enter(t.Context(), newBatch(300*kB, 0, owner), time.Second))
+		require.Equal(t, []*Owner{owner}, g.Enter(t.Context(), newBatch(300*kB, 0, owner), time.Second))
 	})
 }
 

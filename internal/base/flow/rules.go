@@ -43,9 +43,14 @@ const (
 	maxBurstTime = 500 * time.Millisecond
 	// sharingTime is how long a buffer counts as shared after the last other write. It spans the pause between the renewals of a lock.
 	sharingTime = 10 * time.Second
-	// crowdedWindowBytes replaces sharedBufferBytes for crowdedTime once another call has failed behind a load.
+	// maxHurriedTimeout is the longest timeout of a batch that may use a whole buffer during a burst.
+	maxHurriedTimeout = time.Second
+	// crowdedWindowBytes replaces sharedBufferBytes for a while once another call has failed behind a load.
 	crowdedWindowBytes = 384 << 10
-	crowdedTime        = 2 * time.Minute
+	// minCrowdedTime and maxCrowdedTime bound that while. It grows by crowdedTimeFactor each time that calls fail again after it.
+	minCrowdedTime    = time.Second
+	maxCrowdedTime    = 2 * time.Minute
+	crowdedTimeFactor = 12
 	// minCrowdedWait is the shortest timeout that a smaller window can help to meet.
 	minCrowdedWait = 250 * time.Millisecond
 )
@@ -224,21 +229,38 @@ func isCrowdedOut(waited time.Duration, backlog int64, ownFraction float64) bool
 	return waited >= minCrowdedWait && isLarge
 }
 
-// mustShare reports whether a load must leave space for other writes. A burst need not, because it soon ends by itself.
-func mustShare(loadTime, sinceOtherWrite time.Duration) bool {
-	return loadTime >= maxBurstTime && sinceOtherWrite < sharingTime
+// A crowding is a period in which a load gives way to other calls.
+type crowding struct{ failedAt, length time.Duration }
+
+func (c crowding) isInForce(now time.Duration) bool { return age(now, c.failedAt) < c.length }
+
+// afterFailure returns the period after a further call was crowded out. A stall of the disks looks the same, so the period is
+// long only if calls keep failing soon after it ends.
+func (c crowding) afterFailure(now time.Duration) crowding {
+	switch {
+	case c.isInForce(now):
+		return crowding{now, c.length}
+	case age(now, c.failedAt) < c.length+maxLimitTime:
+		return crowding{now, min(crowdedTimeFactor*c.length, maxCrowdedTime)}
+	}
+	return crowding{now, minCrowdedTime}
+}
+
+// isHurriedBurst reports whether a batch need not leave space for other calls. A burst soon ends by itself, and a hurried batch
+// could fail if it waited.
+func isHurriedBurst(loadTime, timeout time.Duration) bool {
+	return loadTime < maxBurstTime && timeout <= maxHurriedTimeout
+}
+
+// windowBeside returns what other writes with the given cost leave of a window. Batches keep half, so that they do not starve.
+func windowBeside(window float64, otherCost int64) float64 {
+	return max(window-float64(otherCost), window/2)
 }
 
 // sharedWindow is like window, but keeps the owner's queue short for other writes. inTransit is the owner's costInTransit.
 func (b Buffer) sharedWindow(own, foreign, inTransit float64) float64 {
 	part := Buffer{Bytes: sharedBufferBytes, Coordinators: b.Coordinators}
 	return min(b.window(own, foreign), max(part.window(own, foreign), inTransit))
-}
-
-// mustGiveWay reports whether a batch must keep to crowdedWindowBytes. It does so for only half of its time, so that the failures
-// of other calls delay a load but do not get it refused.
-func mustGiveWay(loadTime, sinceCrowdedOut, waited, timeout time.Duration) bool {
-	return loadTime >= maxBurstTime && sinceCrowdedOut < crowdedTime && waited < timeout/2
 }
 
 // isDistant reports whether a batch should avoid waiting for an owner's window, which costs it at least a round trip. A patient

@@ -140,17 +140,22 @@ func TestWindow(t *testing.T) {
 	}
 }
 
-func TestMustShare(t *testing.T) {
+func TestIsHurriedBurst(t *testing.T) {
 	for name, test := range map[string]struct {
-		loadTime, sinceOtherWrite time.Duration
-		want                      bool
+		loadTime, timeout time.Duration
+		want              bool
 	}{
-		"a load beside other writes":  {time.Second, time.Second, true},
-		"a burst beside other writes": {100 * ms, 0, false},
-		"a load alone":                {time.Minute, Forever, false},
-		"other writes have ended":     {time.Minute, sharingTime, false},
+		"a hurried burst": {100 * ms, time.Second, true},
+		"a patient burst": {100 * ms, 10 * time.Second, false},
+		"a hurried load":  {time.Second, time.Second, false},
 	} {
-		require.Equal(t, test.want, mustShare(test.loadTime, test.sinceOtherWrite), name)
+		require.Equal(t, test.want, isHurriedBurst(test.loadTime, test.timeout), name)
+	}
+}
+
+func TestWindowBeside(t *testing.T) {
+	for otherCost, want := range map[int64]float64{0: 800, 300: 500, 5000: 400} {
+		require.Equal(t, want, windowBeside(800, otherCost), otherCost)
 	}
 }
 
@@ -189,18 +194,20 @@ func TestIsCrowdedOut(t *testing.T) {
 	}
 }
 
-func TestMustGiveWay(t *testing.T) {
+func TestLengthOfACrowding(t *testing.T) {
+	const now = time.Hour
 	for name, test := range map[string]struct {
-		loadTime, sinceCrowdedOut, waited time.Duration
-		want                              bool
+		before crowding
+		want   time.Duration
 	}{
-		"a call has failed":     {time.Second, time.Second, 0, true},
-		"nothing has failed":    {time.Second, Forever, 0, false},
-		"the failure is old":    {time.Hour, crowdedTime, 0, false},
-		"a burst":               {100 * ms, time.Second, 0, false},
-		"half its time is gone": {time.Minute, time.Second, 5 * time.Second, false},
+		"the first failure":      {crowding{}, time.Second},
+		"a long stall":           {crowding{now - 500*ms, time.Second}, time.Second},
+		"soon after its end":     {crowding{now - 5*time.Second, time.Second}, 12 * time.Second},
+		"again after its end":    {crowding{now - 20*time.Second, 12 * time.Second}, maxCrowdedTime},
+		"a lasting load":         {crowding{now - maxCrowdedTime, maxCrowdedTime}, maxCrowdedTime},
+		"a stall, minutes later": {crowding{now - 3*time.Minute, maxCrowdedTime}, time.Second},
 	} {
-		require.Equal(t, test.want, mustGiveWay(test.loadTime, test.sinceCrowdedOut, test.waited, 10*time.Second), name)
+		require.Equal(t, crowding{now, test.want}, test.before.afterFailure(now), name)
 	}
 }
 

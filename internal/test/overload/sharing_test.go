@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// These tests check that a load gives way once other calls time out behind it.
+// These tests check how a load and other calls share the owners.
 
 // withinASecond returns a call that gives the inner one a timeout.
 func withinASecond(call func(ctx context.Context, i int) error) func(int) error {
@@ -23,6 +23,12 @@ func withinASecond(call func(ctx context.Context, i int) error) func(int) error 
 		defer cancel()
 		return call(limited, i)
 	}
+}
+
+func hurriedPut(c *kvtest.Cluster) func(int) error {
+	return withinASecond(func(ctx context.Context, i int) error {
+		return plainPut.write(ctx, node(c, 0), fmt.Sprint("session/", i), []byte("x"))
+	})
 }
 
 // loadFor runs workers that each apply one batch after another through the first node.
@@ -42,11 +48,8 @@ func loadFor(c *kvtest.Cluster, d time.Duration, workers, keysPerBatch int) *tal
 // A few megabytes already take this volume over a second, because it also stores flushes and compactions.
 func TestFewPutsTimeOutBesideALastingLoadOnASlowVolume(t *testing.T) {
 	setup{speed: equalVolumes(5e6), memory: 128 << 20}.run(t, 1, func(c *kvtest.Cluster) {
-		put := withinASecond(func(ctx context.Context, i int) error {
-			return plainPut.write(ctx, node(c, 0), fmt.Sprint("session/", i), []byte("x"))
-		})
 		var batches *tally
-		puts := beside(50*time.Millisecond, put, func() { batches = loadFor(c, 40*time.Second, 16, 24) })
+		puts := beside(50*time.Millisecond, hurriedPut(c), func() { batches = loadFor(c, 40*time.Second, 16, 24) })
 		require.NoError(c.T, batches.firstFailure())
 		require.GreaterOrEqual(c.T, puts.percentServed(), 90)
 	})
@@ -63,8 +66,52 @@ func TestReadsRecoverBesideALoadThatFillsTheLinks(t *testing.T) {
 			return err
 		})
 		var batches *tally
-		gets := beside(50*time.Millisecond, get, func() { batches = loadFor(c, 20*time.Second, 32, 24) })
+		gets := beside(50*time.Millisecond, get, func() { batches = loadFor(c, time.Minute, 32, 24) })
 		require.NoError(c.T, batches.firstFailure())
 		require.GreaterOrEqual(c.T, gets.percentServed(), 75)
+	})
+}
+
+// The burst takes the volumes over a second, and so would a put behind it.
+func TestPatientBurstFailsNoPut(t *testing.T) {
+	setup{speed: equalVolumes(10e6), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		var batches tally
+		puts := beside(20*time.Millisecond, hurriedPut(c), func() {
+			time.Sleep(time.Second)
+			together(150, func(i int) {
+				batches.measure(func() error { return applyWithin(10*time.Second, node(c, 0), fmt.Sprint(i), 10, kvstore.Quorum) })
+			})
+		})
+		require.NoError(c.T, batches.firstFailure())
+		require.NoError(c.T, puts.firstFailure())
+	})
+}
+
+// The stall makes puts time out behind the load. Afterwards syncs are so slow that a small window would hold the load back.
+func TestLoadGivesWayOnlyBrieflyAfterAStall(t *testing.T) {
+	setup{speed: equalVolumes(1e9), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		beside(50*time.Millisecond, hurriedPut(c), func() {
+			time.Sleep(time.Second)
+			loadFor(c, time.Millisecond, 1, 10)
+			slowAllDisks(c, 1500*time.Millisecond)
+			loadFor(c, time.Second, 32, 10)
+			slowAllDisks(c, 100*time.Millisecond)
+		})
+		require.Greater(c.T, loadFor(c, 8*time.Second, 32, 10).served(), 700)
+	})
+}
+
+// The puts alone fill the part of the buffers that batches may use.
+func TestLargePutsDoNotStarveBatches(t *testing.T) {
+	setup{speed: equalVolumes(1e9), memory: 256 << 20, distance: equalDistances(25 * time.Millisecond)}.run(t, 1, func(c *kvtest.Cluster) {
+		apply := func(i int) error { return applyWithin(2*time.Second, node(c, 0), fmt.Sprint(i), 3, kvstore.Quorum) }
+		batches := beside(20*time.Millisecond, apply, func() {
+			together(64, func(w int) {
+				for range 15 {
+					require.NoError(c.T, plainPut.write(ctx, node(c, 0), fmt.Sprint("large/", w), value(w, 250_000)))
+				}
+			})
+		})
+		require.Less(c.T, batches.percentile(90), 200*time.Millisecond)
 	})
 }
