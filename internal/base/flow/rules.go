@@ -43,8 +43,10 @@ const (
 	maxBurstTime = 500 * time.Millisecond
 	// sharingTime is how long a buffer counts as shared after the last other write. It spans the pause between the renewals of a lock.
 	sharingTime = 10 * time.Second
-	// maxHurriedTimeout is the longest timeout of a batch that may use a whole buffer during a burst.
+	// maxHurriedTimeout is the longest timeout of a batch that may use a whole buffer during a burst. It grows by
+	// startupSyncs times the owner's lowest latency, because a smaller window needs several syncs to open.
 	maxHurriedTimeout = time.Second
+	startupSyncs      = 16
 	// crowdedWindowBytes replaces sharedBufferBytes for a while once another call has failed behind a load.
 	crowdedWindowBytes = 384 << 10
 	// minCrowdedTime and maxCrowdedTime bound that while. It grows by crowdedTimeFactor each time that calls fail again after it.
@@ -247,14 +249,19 @@ func (c crowding) afterFailure(now time.Duration) crowding {
 }
 
 // isHurriedBurst reports whether a batch need not leave space for other calls. A burst soon ends by itself, and a hurried batch
-// could fail if it waited.
-func isHurriedBurst(loadTime, timeout time.Duration) bool {
-	return loadTime < maxBurstTime && timeout <= maxHurriedTimeout
+// could fail if it waited. otherFastest is the lowest latency of the other writes.
+func isHurriedBurst(loadTime, timeout, otherFastest time.Duration) bool {
+	return loadTime < maxBurstTime && timeout <= maxHurriedTimeout+startupSyncs*otherFastest
 }
 
-// windowBeside returns what other writes with the given cost leave of a window. Batches keep half, so that they do not starve.
-func windowBeside(window float64, otherCost int64) float64 {
-	return max(window-float64(otherCost), window/2)
+// windowBeside returns what other writes with the given cost leave of a window. Batches keep half, so that they do not starve,
+// unless they have lately overflowed. The writes to a distant owner may just be on their way, so that half always stays there.
+func windowBeside(window float64, otherCost int64, sinceOverflow, roundTrip time.Duration) float64 {
+	left := window - float64(otherCost)
+	if sinceOverflow < maxLimitTime && roundTrip < minDistance {
+		return left
+	}
+	return max(left, window/2)
 }
 
 // sharedWindow is like window, but keeps the owner's queue short for other writes. inTransit is the owner's costInTransit.

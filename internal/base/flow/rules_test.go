@@ -142,20 +142,32 @@ func TestWindow(t *testing.T) {
 
 func TestIsHurriedBurst(t *testing.T) {
 	for name, test := range map[string]struct {
-		loadTime, timeout time.Duration
-		want              bool
+		loadTime, timeout, otherFastest time.Duration
+		want                            bool
 	}{
-		"a hurried burst": {100 * ms, time.Second, true},
-		"a patient burst": {100 * ms, 10 * time.Second, false},
-		"a hurried load":  {time.Second, time.Second, false},
+		"a hurried burst": {100 * ms, time.Second, 0, true},
+		"a patient burst": {100 * ms, 2 * time.Second, 5 * ms, false},
+		"slow syncs":      {100 * ms, 2 * time.Second, 100 * ms, true},
+		"a hurried load":  {time.Second, time.Second, 0, false},
 	} {
-		require.Equal(t, test.want, isHurriedBurst(test.loadTime, test.timeout), name)
+		require.Equal(t, test.want, isHurriedBurst(test.loadTime, test.timeout, test.otherFastest), name)
 	}
 }
 
 func TestWindowBeside(t *testing.T) {
-	for otherCost, want := range map[int64]float64{0: 800, 300: 500, 5000: 400} {
-		require.Equal(t, want, windowBeside(800, otherCost), otherCost)
+	for name, test := range map[string]struct {
+		otherCost                int64
+		sinceOverflow, roundTrip time.Duration
+		want                     float64
+	}{
+		"no other writes":     {0, Forever, 0, 800},
+		"a few":               {300, Forever, 0, 500},
+		"many":                {700, Forever, 0, 400},
+		"after an overflow":   {700, time.Second, 0, 100},
+		"long after it":       {700, maxLimitTime, 0, 400},
+		"to a distant member": {700, time.Second, 50 * ms, 400},
+	} {
+		require.Equal(t, test.want, windowBeside(800, test.otherCost, test.sinceOverflow, test.roundTrip), name)
 	}
 }
 

@@ -5,6 +5,7 @@ package overload
 import (
 	"context"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
@@ -113,5 +114,38 @@ func TestLargePutsDoNotStarveBatches(t *testing.T) {
 			})
 		})
 		require.Less(c.T, batches.percentile(90), 200*time.Millisecond)
+	})
+}
+
+func TestRarePutsFailNoBurstUnderSlowSyncs(t *testing.T) {
+	setup{nodes: 1, speed: equalVolumes(1e9), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		slowAllDisks(c, 100*time.Millisecond)
+		var batches tally
+		beside(time.Second, hurriedPut(c), func() {
+			time.Sleep(2 * time.Second)
+			together(200, func(i int) {
+				batches.measure(func() error { return applyWithin(1200*time.Millisecond, node(c, 0), fmt.Sprint(i), 8, kvstore.Quorum) })
+			})
+		})
+		require.NoError(c.T, batches.firstFailure())
+	})
+}
+
+// The puts alone fill the buffers.
+func TestLoadWaitsForLargePutsAfterAnOverflow(t *testing.T) {
+	setup{speed: equalVolumes(25e6), memory: 64 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		var batches *tally
+		var load sync.WaitGroup
+		load.Go(func() { batches = loadFor(c, 4*time.Second, 16, 10) })
+		var puts tally
+		began := time.Now()
+		together(4, func(w int) {
+			for time.Since(began) < 4*time.Second {
+				puts.measure(func() error { return plainPut.write(ctx, node(c, 0), fmt.Sprint("large/", w), value(w, 1e6)) })
+				time.Sleep(time.Millisecond)
+			}
+		})
+		load.Wait()
+		require.Less(c.T, len(batches.failures), 40)
 	})
 }
