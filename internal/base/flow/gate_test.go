@@ -59,8 +59,9 @@ func TestOtherWritesShrinkTheWindow(t *testing.T) {
 		}
 		owner.Writes.RecordStored(g.Now(), ms, kB)
 		require.Zero(t, enter(t.Context(), g, large(), time.Second))
-		require.Zero(t, enter(t.Context(), g, large(), time.Second), "this is only a burst")
+		require.Zero(t, enter(t.Context(), g, large(), time.Minute), "the owner's rate is unknown")
 		time.Sleep(maxBurstTime)
+		owner.Bulk.RecordStored(g.Now(), ms, kB)
 		require.Equal(t, []*Owner{owner}, g.Enter(t.Context(), large(), time.Second))
 		time.Sleep(sharingTime)
 		require.Zero(t, enter(t.Context(), g, large(), time.Second), "the other writes have ended")
@@ -79,6 +80,7 @@ func TestLoadOfLargeBatchesIsNoSeriesOfBursts(t *testing.T) {
 		}
 		require.Zero(t, enter(t.Context(), g, batches[0], time.Second))
 		time.Sleep(maxBurstTime)
+		owner.Bulk.RecordStored(g.Now(), ms, kB)
 		time.AfterFunc(100*ms, func() { g.Release(batches[0].Parts[0], true) })
 		require.Equal(t, 100*ms, enter(t.Context(), g, batches[1], time.Second))
 		require.Equal(t, []*Owner{owner}, g.Enter(t.Context(), batches[2], 400*ms))

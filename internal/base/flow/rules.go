@@ -1,7 +1,6 @@
 package flow
 
 import (
-	"cmp"
 	"math"
 	"time"
 )
@@ -41,12 +40,10 @@ const (
 	maxSharedQueueTime = 100 * time.Millisecond
 	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
 	maxBurstTime = 500 * time.Millisecond
+	// maxHurriedTimeout is the longest timeout of a batch that may use a whole buffer during a burst.
+	maxHurriedTimeout = time.Second
 	// sharingTime is how long a buffer counts as shared after the last other write. It spans the pause between the renewals of a lock.
 	sharingTime = 10 * time.Second
-	// maxHurriedTimeout is the longest timeout of a batch that may use a whole buffer during a burst. It grows by
-	// startupSyncs times the owner's lowest latency, because a smaller window needs several syncs to open.
-	maxHurriedTimeout = time.Second
-	startupSyncs      = 16
 	// crowdedWindowBytes replaces sharedBufferBytes for a while once another call has failed behind a load.
 	crowdedWindowBytes = 384 << 10
 	// minCrowdedTime and maxCrowdedTime bound that while. It grows by crowdedTimeFactor each time that calls fail again after it.
@@ -167,9 +164,13 @@ func (h history) bulkLimit(now, timeout time.Duration) float64 {
 // costInTransit returns what the owner has unanswered at its current rate, if writes wait for at most maxSharedQueueTime in a queue.
 // Each write may also wait for one sync before its own, and a third lets the rate grow.
 //
-// A lasting load raises its own lowest latency, and so would raise its window. otherFastest is that of the other writes, or 0.
-func (h history) costInTransit(otherFastest time.Duration) float64 {
-	fastest := min(h.fastest, cmp.Or(otherFastest, Forever))
+// A load's own queue can raise its lowest latency, and so its window. Once the load has crowded other calls out, or has outlasted
+// its first samples, otherFastest therefore counts too. It is the lowest latency of the other writes, or 0.
+func (h history) costInTransit(loadTime, otherFastest time.Duration, isCrowding bool) float64 {
+	fastest := h.fastest
+	if otherFastest > 0 && (isCrowding || loadTime >= maxLimitTime) {
+		fastest = min(fastest, otherFastest)
+	}
 	return h.costStoredIn(3*fastest + maxSharedQueueTime)
 }
 
@@ -249,25 +250,30 @@ func (c crowding) afterFailure(now time.Duration) crowding {
 }
 
 // isHurriedBurst reports whether a batch need not leave space for other calls. A burst soon ends by itself, and a hurried batch
-// could fail if it waited. otherFastest is the lowest latency of the other writes.
-func isHurriedBurst(loadTime, timeout, otherFastest time.Duration) bool {
-	return loadTime < maxBurstTime && timeout <= maxHurriedTimeout+startupSyncs*otherFastest
+// could fail if it waited.
+func isHurriedBurst(loadTime, timeout time.Duration) bool {
+	return loadTime < maxBurstTime && timeout <= maxHurriedTimeout
 }
 
-// windowBeside returns what other writes with the given cost leave of a window. Batches keep half, so that they do not starve,
-// unless they have lately overflowed. The writes to a distant owner may just be on their way, so that half always stays there.
-func windowBeside(window float64, otherCost int64, sinceOverflow, roundTrip time.Duration) float64 {
+// windowBeside returns what other writes with the given cost leave of a window. A batch keeps half, so that it does not starve.
+// After an overflow that half may not fit, so the batch does without it while it has time to spare.
+func windowBeside(window float64, otherCost int64, sinceOverflow time.Duration, hasTimeToSpare bool) float64 {
 	left := window - float64(otherCost)
-	if sinceOverflow < maxLimitTime && roundTrip < minDistance {
+	if sinceOverflow < maxLimitTime && hasTimeToSpare {
 		return left
 	}
 	return max(left, window/2)
 }
 
-// sharedWindow is like window, but keeps the owner's queue short for other writes. inTransit is the owner's costInTransit.
-func (b Buffer) sharedWindow(own, foreign, inTransit float64) float64 {
-	part := Buffer{Bytes: sharedBufferBytes, Coordinators: b.Coordinators}
-	return min(b.window(own, foreign), max(part.window(own, foreign), inTransit))
+// sharedWindow returns the cost of the bulk writes that keeps the owner's queue short for other writes. inTransit is the owner's
+// costInTransit. A load begins with its whole share, because a small window would take many slow syncs to open.
+func (b Buffer) sharedWindow(ownFraction, inTransit float64, isRateKnown bool) float64 {
+	part := max(ownFraction, 1/float64(b.Coordinators))
+	window := max(maxFill*part*sharedBufferBytes, inTransit)
+	if !isRateKnown {
+		return max(window, b.share())
+	}
+	return window
 }
 
 // isDistant reports whether a batch should avoid waiting for an owner's window, which costs it at least a round trip. A patient

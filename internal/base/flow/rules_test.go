@@ -142,49 +142,49 @@ func TestWindow(t *testing.T) {
 
 func TestIsHurriedBurst(t *testing.T) {
 	for name, test := range map[string]struct {
-		loadTime, timeout, otherFastest time.Duration
-		want                            bool
+		loadTime, timeout time.Duration
+		want              bool
 	}{
-		"a hurried burst": {100 * ms, time.Second, 0, true},
-		"a patient burst": {100 * ms, 2 * time.Second, 5 * ms, false},
-		"slow syncs":      {100 * ms, 2 * time.Second, 100 * ms, true},
-		"a hurried load":  {time.Second, time.Second, 0, false},
+		"a hurried burst": {100 * ms, time.Second, true},
+		"a patient burst": {100 * ms, 2 * time.Second, false},
+		"a hurried load":  {time.Second, time.Second, false},
 	} {
-		require.Equal(t, test.want, isHurriedBurst(test.loadTime, test.timeout, test.otherFastest), name)
+		require.Equal(t, test.want, isHurriedBurst(test.loadTime, test.timeout), name)
 	}
 }
 
 func TestWindowBeside(t *testing.T) {
 	for name, test := range map[string]struct {
-		otherCost                int64
-		sinceOverflow, roundTrip time.Duration
-		want                     float64
+		otherCost      int64
+		sinceOverflow  time.Duration
+		hasTimeToSpare bool
+		want           float64
 	}{
-		"no other writes":     {0, Forever, 0, 800},
-		"a few":               {300, Forever, 0, 500},
-		"many":                {700, Forever, 0, 400},
-		"after an overflow":   {700, time.Second, 0, 100},
-		"long after it":       {700, maxLimitTime, 0, 400},
-		"to a distant member": {700, time.Second, 50 * ms, 400},
+		"no other writes":   {0, Forever, true, 800},
+		"a few":             {300, Forever, true, 500},
+		"many":              {700, Forever, true, 400},
+		"after an overflow": {700, time.Second, true, 100},
+		"long after it":     {700, maxLimitTime, true, 400},
+		"a batch that ages": {700, time.Second, false, 400},
 	} {
-		require.Equal(t, test.want, windowBeside(800, test.otherCost, test.sinceOverflow, test.roundTrip), name)
+		require.Equal(t, test.want, windowBeside(800, test.otherCost, test.sinceOverflow, test.hasTimeToSpare), name)
 	}
 }
 
 func TestSharedWindow(t *testing.T) {
-	const large = 16 << 20
+	buffer := Buffer{Bytes: 20_000 * kB, Coordinators: 5}
 	for name, test := range map[string]struct {
-		bufferBytes              int64
-		foreign, inTransit, want float64
+		ownFraction, inTransit float64
+		isRateKnown            bool
+		want                   float64
 	}{
-		"a slow volume":    {large, 0, 1000 * kB, maxFill * sharedBufferBytes},
-		"one of two loads": {large, 1e12, 0, maxFill * sharedBufferBytes / 2},
-		"slow syncs":       {large, 0, 8000 * kB, 8000 * kB},
-		"a fast volume":    {large, 0, 1e9, maxFill * large},
-		"a small buffer":   {1000 * kB, 0, 0, 850 * kB},
+		"a slow volume":       {1, 1000 * kB, true, maxFill * sharedBufferBytes},
+		"one of two loads":    {0.5, 0, true, maxFill * sharedBufferBytes / 2},
+		"beside a large load": {0.01, 0, true, maxFill * sharedBufferBytes / 5},
+		"slow syncs":          {1, 8000 * kB, true, 8000 * kB},
+		"the start of a load": {1, 0, false, 3400 * kB},
 	} {
-		buffer := Buffer{Bytes: test.bufferBytes, Coordinators: 5}
-		require.InDelta(t, test.want, buffer.sharedWindow(1e12, test.foreign, test.inTransit), 1, name)
+		require.InDelta(t, test.want, buffer.sharedWindow(test.ownFraction, test.inTransit, test.isRateKnown), 1, name)
 	}
 }
 
@@ -225,16 +225,19 @@ func TestLengthOfACrowding(t *testing.T) {
 
 func TestCostInTransit(t *testing.T) {
 	for name, test := range map[string]struct {
-		fastest, otherFastest time.Duration
-		want                  float64
+		fastest, otherFastest, loadTime time.Duration
+		isCrowding                      bool
+		want                            float64
 	}{
-		"fast syncs":         {0, 0, 2e6},
-		"slow syncs":         {50 * ms, 60 * ms, 5e6},
-		"no other writes":    {200 * ms, 0, 14e6},
-		"the load's backlog": {900 * ms, 50 * ms, 5e6},
+		"fast syncs":         {0, 0, 0, false, 2e6},
+		"slow syncs":         {50 * ms, 60 * ms, time.Hour, false, 5e6},
+		"no other writes":    {200 * ms, 0, time.Hour, true, 14e6},
+		"a burst":            {200 * ms, 50 * ms, time.Second, false, 14e6},
+		"a lasting load":     {200 * ms, 50 * ms, time.Minute, false, 5e6},
+		"others have failed": {200 * ms, 50 * ms, time.Second, true, 5e6},
 	} {
 		h := history{storedCost: 20e6 * averagingTime.Seconds(), storingTime: averagingTime, fastest: test.fastest}
-		require.InDelta(t, test.want, h.costInTransit(test.otherFastest), 1, name)
+		require.InDelta(t, test.want, h.costInTransit(test.loadTime, test.otherFastest, test.isCrowding), 1, name)
 	}
 }
 
