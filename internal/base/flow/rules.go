@@ -36,6 +36,8 @@ const (
 	distanceDivisor = 32
 	// sharedBufferBytes is the most that bulk writes use of a buffer beside other writes, because those queue behind them.
 	sharedBufferBytes = 3 << 20
+	// maxStartBytes limits the window with which a load begins beside other writes.
+	maxStartBytes = 6 << 20
 	// maxSharedQueueTime lets that part grow with an owner's rate, so that slow syncs alone do not hold a load back.
 	maxSharedQueueTime = 100 * time.Millisecond
 	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
@@ -266,12 +268,12 @@ func windowBeside(window float64, otherCost int64, sinceOverflow time.Duration, 
 }
 
 // sharedWindow returns the cost of the bulk writes that keeps the owner's queue short for other writes. inTransit is the owner's
-// costInTransit. A load begins with its whole share, because a small window would take many slow syncs to open.
+// costInTransit. A load begins with up to its whole share, because a small window would take many slow syncs to open.
 func (b Buffer) sharedWindow(ownFraction, inTransit float64, isRateKnown bool) float64 {
 	part := max(ownFraction, 1/float64(b.Coordinators))
 	window := max(maxFill*part*sharedBufferBytes, inTransit)
 	if !isRateKnown {
-		return max(window, b.share())
+		return max(window, min(b.share(), maxStartBytes))
 	}
 	return window
 }

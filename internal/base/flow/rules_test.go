@@ -186,6 +186,8 @@ func TestSharedWindow(t *testing.T) {
 	} {
 		require.InDelta(t, test.want, buffer.sharedWindow(test.ownFraction, test.inTransit, test.isRateKnown), 1, name)
 	}
+	buffer.Coordinators = 1
+	require.EqualValues(t, maxStartBytes, buffer.sharedWindow(1, 0, false), "the start of a load on a single node")
 }
 
 func TestIsCrowdedOut(t *testing.T) {
