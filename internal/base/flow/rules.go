@@ -36,8 +36,10 @@ const (
 	distanceDivisor = 32
 	// sharedBufferBytes is the most that bulk writes use of a buffer beside other writes, because those queue behind them.
 	sharedBufferBytes = 3 << 20
-	// maxStartBytes limits the window with which a load begins beside other writes.
+	// maxStartBytes limits the window with which a load begins beside other writes. It grows by as much again for each
+	// startLatency that those writes take, because a small window would take many slow syncs to open.
 	maxStartBytes = 6 << 20
+	startLatency  = 50 * time.Millisecond
 	// maxSharedQueueTime lets that part grow with an owner's rate, so that slow syncs alone do not hold a load back.
 	maxSharedQueueTime = 100 * time.Millisecond
 	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
@@ -268,14 +270,15 @@ func windowBeside(window float64, otherCost int64, sinceOverflow time.Duration, 
 }
 
 // sharedWindow returns the cost of the bulk writes that keeps the owner's queue short for other writes. inTransit is the owner's
-// costInTransit. A load begins with up to its whole share, because a small window would take many slow syncs to open.
-func (b Buffer) sharedWindow(ownFraction, inTransit float64, isRateKnown bool) float64 {
+// costInTransit.
+func (b Buffer) sharedWindow(ownFraction, inTransit float64) float64 {
 	part := max(ownFraction, 1/float64(b.Coordinators))
-	window := max(maxFill*part*sharedBufferBytes, inTransit)
-	if !isRateKnown {
-		return max(window, min(b.share(), maxStartBytes))
-	}
-	return window
+	return max(maxFill*part*sharedBufferBytes, inTransit)
+}
+
+// startWindow returns the cost with which a load begins beside other writes that have the given lowest latency.
+func (b Buffer) startWindow(otherFastest time.Duration) float64 {
+	return min(b.share(), maxStartBytes*(1+float64(otherFastest)/float64(startLatency)))
 }
 
 // isDistant reports whether a batch should avoid waiting for an owner's window, which costs it at least a round trip. A patient

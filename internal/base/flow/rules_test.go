@@ -173,21 +173,30 @@ func TestWindowBeside(t *testing.T) {
 
 func TestSharedWindow(t *testing.T) {
 	buffer := Buffer{Bytes: 20_000 * kB, Coordinators: 5}
-	for name, test := range map[string]struct {
-		ownFraction, inTransit float64
-		isRateKnown            bool
-		want                   float64
-	}{
-		"a slow volume":       {1, 1000 * kB, true, maxFill * sharedBufferBytes},
-		"one of two loads":    {0.5, 0, true, maxFill * sharedBufferBytes / 2},
-		"beside a large load": {0.01, 0, true, maxFill * sharedBufferBytes / 5},
-		"slow syncs":          {1, 8000 * kB, true, 8000 * kB},
-		"the start of a load": {1, 0, false, 3400 * kB},
+	for name, test := range map[string]struct{ ownFraction, inTransit, want float64 }{
+		"a slow volume":       {1, 1000 * kB, maxFill * sharedBufferBytes},
+		"one of two loads":    {0.5, 0, maxFill * sharedBufferBytes / 2},
+		"beside a large load": {0.01, 0, maxFill * sharedBufferBytes / 5},
+		"slow syncs":          {1, 8000 * kB, 8000 * kB},
 	} {
-		require.InDelta(t, test.want, buffer.sharedWindow(test.ownFraction, test.inTransit, test.isRateKnown), 1, name)
+		require.InDelta(t, test.want, buffer.sharedWindow(test.ownFraction, test.inTransit), 1, name)
 	}
-	buffer.Coordinators = 1
-	require.EqualValues(t, maxStartBytes, buffer.sharedWindow(1, 0, false), "the start of a load on a single node")
+}
+
+func TestStartWindow(t *testing.T) {
+	for name, test := range map[string]struct {
+		coordinators int
+		otherFastest time.Duration
+		want         float64
+	}{
+		"one of five":     {5, 0, 3400 * kB},
+		"a single node":   {1, 0, maxStartBytes},
+		"slow syncs":      {1, startLatency, 2 * maxStartBytes},
+		"very slow syncs": {1, time.Second, 17_000 * kB},
+	} {
+		buffer := Buffer{Bytes: 20_000 * kB, Coordinators: test.coordinators}
+		require.InDelta(t, test.want, buffer.startWindow(test.otherFastest), 1, name)
+	}
 }
 
 func TestIsCrowdedOut(t *testing.T) {
