@@ -154,14 +154,15 @@ func TestBurstThroughAllNodesOverflowsNoBuffer(t *testing.T) {
 	})
 }
 
+// The last batches take up to 200 ms, and one sync more if the goroutines run in another order.
 func TestBurstBesideOtherWritesIsNotRefused(t *testing.T) {
 	setup{speed: equalVolumes(1e9), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
 		slowAllDisks(c, 30*time.Millisecond)
 		var batches tally
 		steadyPuts(c, time.Second, func() {
 			time.Sleep(time.Second)
-			together(100, func(i int) {
-				batches.measure(func() error { return applyWithin(200*time.Millisecond, node(c, 0), fmt.Sprint(i), 8, kvstore.Quorum) })
+			together(160, func(i int) {
+				batches.measure(func() error { return applyWithin(230*time.Millisecond, node(c, 0), fmt.Sprint(i), 8, kvstore.Quorum) })
 			})
 		})
 		require.NoError(c.T, batches.firstFailure())
