@@ -34,13 +34,13 @@ const (
 	// minDistance is the round trip from which an owner can count as distant, and distanceDivisor relates it to a timeout.
 	minDistance     = 10 * time.Millisecond
 	distanceDivisor = 32
-	// sharedBufferBytes is the most that bulk writes use of a buffer beside other writes, because those queue behind them.
+	// sharedBufferBytes is the part of a buffer that bulk writes use beside other writes, because those queue behind them.
 	sharedBufferBytes = 3 << 20
 	// maxStartBytes limits the window with which a load begins beside other writes. It grows by as much again for each
 	// startLatency that those writes take, because a small window would take many slow syncs to open.
 	maxStartBytes = 6 << 20
 	startLatency  = 50 * time.Millisecond
-	// maxSharedQueueTime lets that part grow with an owner's rate, so that slow syncs alone do not hold a load back.
+	// maxSharedQueueTime lets sharedBufferBytes grow with an owner's rate, so that slow syncs alone do not hold a load back.
 	maxSharedQueueTime = 100 * time.Millisecond
 	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
 	maxBurstTime = 500 * time.Millisecond
