@@ -53,7 +53,7 @@ func (o *Options) validate() error {
 	case o.MaxValueBytes < 1 || o.MaxValueBytes > store.MaxValueBytes:
 		return errs.Invalidf("{Options.MaxValueBytes|--max-value-bytes} is %d; use 1 to %d", o.MaxValueBytes, store.MaxValueBytes)
 	case o.MemoryBytes < 1<<20 || o.MemoryBytes > maxMemoryBytes:
-		return errs.Invalidf("{Options.MemoryBytes|--memory-bytes} is %d; use 1 MiB to 1 TiB", o.MemoryBytes)
+		return errs.Invalidf("{Options.MemoryBytes|--memory-bytes} is %d; use 1 MiB to 1 TiB, or less than 1 GiB on a 32-bit system", o.MemoryBytes)
 	case o.HintBytes < 0:
 		return errs.Invalidf("{Options.HintBytes|--hint-bytes} is %d; use at least 1, or 0 for the default", o.HintBytes)
 	case o.WatchBytes < 0:

@@ -89,10 +89,10 @@ func TestLoadWithManyWorkersDelaysOtherCallersLittle(t *testing.T) {
 func TestOtherCallersDoNotSlowALoadThatMeetsNoQueue(t *testing.T) {
 	distant := equalDistances(50 * time.Millisecond)
 	l := load{workers: 32, batches: 256, keysPerBatch: 48, coordinators: 1}
-	setup{speed: equalVolumes(1e9), memory: 1 << 30, distance: distant}.run(t, 1, func(c *kvtest.Cluster) {
+	setup{speed: equalVolumes(1e9), memory: 1023 << 20, distance: distant}.run(t, 1, func(c *kvtest.Cluster) {
 		require.Less(c.T, l.run(c).took, 2*time.Second, "distant owners")
 	})
-	setup{speed: equalVolumes(1e9), memory: 1 << 30}.run(t, 1, func(c *kvtest.Cluster) {
+	setup{speed: equalVolumes(1e9), memory: 1023 << 20}.run(t, 1, func(c *kvtest.Cluster) {
 		slowAllDisks(c, 50*time.Millisecond)
 		require.Less(c.T, l.run(c).took, 2500*time.Millisecond, "slow syncs")
 	})
