@@ -44,8 +44,8 @@ const (
 	maxSharedQueueTime = 100 * time.Millisecond
 	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
 	maxBurstTime = 500 * time.Millisecond
-	// maxHurriedTimeout is the longest timeout of a batch that may use a whole buffer during a burst.
-	maxHurriedTimeout = time.Second
+	// maxHurriedSyncs is how many syncs a batch needs if it waits for a window, because a full window can take four.
+	maxHurriedSyncs = 8
 	// sharingTime is how long a buffer counts as shared after the last other write. It spans the pause between the renewals of a lock.
 	sharingTime = 10 * time.Second
 	// crowdedWindowBytes replaces sharedBufferBytes for a while once another call has failed behind a load.
@@ -253,10 +253,10 @@ func (c crowding) afterFailure(now time.Duration) crowding {
 	return crowding{now, minCrowdedTime}
 }
 
-// isHurriedBurst reports whether a batch need not leave space for other calls. A burst soon ends by itself, and a hurried batch
-// could fail if it waited.
-func isHurriedBurst(loadTime, timeout time.Duration) bool {
-	return loadTime < maxBurstTime && timeout <= maxHurriedTimeout
+// isHurriedBurst reports whether a batch need not leave space for other calls. A burst soon ends by itself, and under slow syncs
+// a hurried batch would fail if it waited. otherFastest is the lowest latency of the other writes.
+func isHurriedBurst(loadTime, timeout, otherFastest time.Duration) bool {
+	return loadTime < maxBurstTime && timeout <= maxHurriedSyncs*otherFastest
 }
 
 // windowBeside returns what other writes with the given cost leave of a window. A batch keeps half, so that it does not starve.

@@ -142,14 +142,16 @@ func TestWindow(t *testing.T) {
 
 func TestIsHurriedBurst(t *testing.T) {
 	for name, test := range map[string]struct {
-		loadTime, timeout time.Duration
-		want              bool
+		loadTime, timeout, otherFastest time.Duration
+		want                            bool
 	}{
-		"a hurried burst": {100 * ms, time.Second, true},
-		"a patient burst": {100 * ms, 2 * time.Second, false},
-		"a hurried load":  {time.Second, time.Second, false},
+		"a hurried burst": {100 * ms, time.Second, 150 * ms, true},
+		"a patient burst": {100 * ms, 2 * time.Second, 150 * ms, false},
+		"a hurried load":  {time.Second, time.Second, 150 * ms, false},
+		"quick syncs":     {100 * ms, time.Second, 5 * ms, false},
+		"no other writes": {100 * ms, time.Second, 0, false},
 	} {
-		require.Equal(t, test.want, isHurriedBurst(test.loadTime, test.timeout), name)
+		require.Equal(t, test.want, isHurriedBurst(test.loadTime, test.timeout, test.otherFastest), name)
 	}
 }
 

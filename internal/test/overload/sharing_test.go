@@ -117,6 +117,21 @@ func TestLargePutsDoNotStarveBatches(t *testing.T) {
 	})
 }
 
+// The burst alone would occupy the volumes for longer than the puts can wait.
+func TestBurstWithShortTimeoutsFailsNoPutOnASlowVolume(t *testing.T) {
+	setup{speed: equalVolumes(20e6), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		puts := steadyPuts(c, 400*time.Millisecond, func() {
+			time.Sleep(time.Second)
+			var batches tally
+			together(150, func(i int) {
+				batches.measure(func() error { return applyWithin(time.Second, node(c, 0), fmt.Sprint(i), 10, kvstore.Quorum) })
+			})
+			require.GreaterOrEqual(c.T, batches.percentServed(), 75)
+		})
+		require.NoError(c.T, puts.firstFailure())
+	})
+}
+
 func TestRarePutsFailNoBurstUnderSlowSyncs(t *testing.T) {
 	setup{nodes: 1, speed: equalVolumes(1e9), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
 		slowAllDisks(c, 100*time.Millisecond)
