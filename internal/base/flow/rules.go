@@ -36,15 +36,13 @@ const (
 	distanceDivisor = 32
 	// sharedBufferBytes is the part of a buffer that bulk writes use beside other writes, because those queue behind them.
 	sharedBufferBytes = 3 << 20
-	// maxStartBytes limits the window with which a load begins beside other writes. It grows by as much again for each
-	// startLatency that those writes take, because a small window would take many slow syncs to open.
-	maxStartBytes = 6 << 20
-	startLatency  = 50 * time.Millisecond
+	// startFill replaces maxFill when a load begins beside other writes, because its owner's rate is not known yet.
+	startFill = 0.75
 	// maxSharedQueueTime lets sharedBufferBytes grow with an owner's rate, so that slow syncs alone do not hold a load back.
 	maxSharedQueueTime = 100 * time.Millisecond
 	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
 	maxBurstTime = 500 * time.Millisecond
-	// maxHurriedSyncs is how many syncs a batch needs if it waits for a window, because a full window can take four.
+	// maxHurriedSyncs is the longest timeout of a hurried batch, in syncs. A full window can take four, and so can the next.
 	maxHurriedSyncs = 8
 	// sharingTime is how long a buffer counts as shared after the last other write. It spans the pause between the renewals of a lock.
 	sharingTime = 10 * time.Second
@@ -276,10 +274,8 @@ func (b Buffer) sharedWindow(ownFraction, inTransit float64) float64 {
 	return max(maxFill*part*sharedBufferBytes, inTransit)
 }
 
-// startWindow returns the cost with which a load begins beside other writes that have the given lowest latency.
-func (b Buffer) startWindow(otherFastest time.Duration) float64 {
-	return min(b.share(), maxStartBytes*(1+float64(otherFastest)/float64(startLatency)))
-}
+// startWindow returns the cost with which a load begins beside other writes.
+func (b Buffer) startWindow() float64 { return startFill * float64(b.Bytes) / float64(b.Coordinators) }
 
 // isDistant reports whether a batch should avoid waiting for an owner's window, which costs it at least a round trip. A patient
 // batch loses less by waiting than by an overflow.

@@ -186,18 +186,9 @@ func TestSharedWindow(t *testing.T) {
 }
 
 func TestStartWindow(t *testing.T) {
-	for name, test := range map[string]struct {
-		coordinators int
-		otherFastest time.Duration
-		want         float64
-	}{
-		"one of five":     {5, 0, 3400 * kB},
-		"a single node":   {1, 0, maxStartBytes},
-		"slow syncs":      {1, startLatency, 2 * maxStartBytes},
-		"very slow syncs": {1, time.Second, 17_000 * kB},
-	} {
-		buffer := Buffer{Bytes: 20_000 * kB, Coordinators: test.coordinators}
-		require.InDelta(t, test.want, buffer.startWindow(test.otherFastest), 1, name)
+	for coordinators, want := range map[int]float64{1: 15_000 * kB, 5: 3000 * kB} {
+		buffer := Buffer{Bytes: 20_000 * kB, Coordinators: coordinators}
+		require.InDelta(t, want, buffer.startWindow(), 1, "%d coordinators", coordinators)
 	}
 }
 

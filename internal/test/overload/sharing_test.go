@@ -146,6 +146,22 @@ func TestRarePutsFailNoBurstUnderSlowSyncs(t *testing.T) {
 	})
 }
 
+// The node still remembers the latency of its quick syncs.
+func TestPutsFailNoBurstAfterSyncsHaveBecomeSlow(t *testing.T) {
+	setup{nodes: 1, speed: equalVolumes(1e9), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		var batches tally
+		beside(50*time.Millisecond, hurriedPut(c), func() {
+			time.Sleep(time.Second)
+			slowAllDisks(c, 150*time.Millisecond)
+			time.Sleep(2 * time.Second)
+			together(180, func(i int) {
+				batches.measure(func() error { return applyWithin(time.Second, node(c, 0), fmt.Sprint(i), 8, kvstore.Quorum) })
+			})
+		})
+		require.NoError(c.T, batches.firstFailure())
+	})
+}
+
 // The puts alone fill the buffers.
 func TestLoadWaitsForLargePutsAfterAnOverflow(t *testing.T) {
 	setup{speed: equalVolumes(25e6), memory: 64 << 20}.run(t, 1, func(c *kvtest.Cluster) {
