@@ -52,8 +52,6 @@ const (
 	minCrowdedTime    = time.Second
 	maxCrowdedTime    = 2 * time.Minute
 	crowdedTimeFactor = 12
-	// minCrowdedWait is the shortest timeout that a smaller window can help to meet.
-	minCrowdedWait = 250 * time.Millisecond
 )
 
 // A history describes what became of the recent writes to one owner.
@@ -231,7 +229,8 @@ func (b Buffer) window(own, foreign float64) float64 {
 // backlog is the cost of those from this coordinator, and ownFraction is its part of all bulk traffic.
 func isCrowdedOut(waited time.Duration, backlog int64, ownFraction float64) bool {
 	isLarge := backlog > crowdedWindowBytes && float64(backlog) > ownFraction*sharedBufferBytes/2
-	return waited >= minCrowdedWait && isLarge
+	// A smaller window still allows a queue of maxSharedQueueTime, so it does not help a less patient call.
+	return waited >= maxSharedQueueTime && isLarge
 }
 
 // A crowding is a period in which a load gives way to other calls.

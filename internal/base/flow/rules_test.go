@@ -201,7 +201,8 @@ func TestIsCrowdedOut(t *testing.T) {
 	}{
 		"behind a load":         {time.Second, 2000 * kB, 1, true},
 		"at a full buffer":      {Forever, 2000 * kB, 1, true},
-		"an impatient caller":   {100 * ms, 2000 * kB, 1, false},
+		"a short timeout":       {100 * ms, 2000 * kB, 1, true},
+		"an impatient caller":   {50 * ms, 2000 * kB, 1, false},
 		"beside a few batches":  {time.Second, 1000 * kB, 1, false},
 		"behind one of three":   {time.Second, 800 * kB, 0.33, true},
 		"behind another's load": {time.Second, 100 * kB, 0.01, false},

@@ -56,6 +56,20 @@ func TestFewPutsTimeOutBesideALastingLoadOnASlowVolume(t *testing.T) {
 	})
 }
 
+func TestLoadGivesWayToPutsWithShortTimeouts(t *testing.T) {
+	setup{speed: equalVolumes(10e6), memory: 256 << 20}.run(t, 1, func(c *kvtest.Cluster) {
+		put := func(i int) error {
+			limited, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+			defer cancel()
+			return plainPut.write(limited, node(c, 0), fmt.Sprint("session/", i), []byte("x"))
+		}
+		var batches *tally
+		puts := beside(20*time.Millisecond, put, func() { batches = loadFor(c, 12*time.Second, 16, 24) })
+		require.NoError(c.T, batches.firstFailure())
+		require.GreaterOrEqual(c.T, puts.percentServed(), 75)
+	})
+}
+
 func TestReadsRecoverBesideALoadThatFillsTheLinks(t *testing.T) {
 	link := func(from, to int) kvtest.Link {
 		return kvtest.Link{Name: fmt.Sprint(from, "-", to), BytesPerSecond: 2e6}
