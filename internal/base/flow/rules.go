@@ -257,13 +257,17 @@ func isHurriedBurst(loadTime, timeout, otherFastest time.Duration) bool {
 }
 
 // windowBeside returns what other writes with the given cost leave of a window. A batch keeps half, so that it does not starve.
-// After an overflow that half may not fit, so the batch does without it while it has time to spare.
-func windowBeside(window float64, otherCost int64, sinceOverflow time.Duration, hasTimeToSpare bool) float64 {
-	left := window - float64(otherCost)
-	if sinceOverflow < maxLimitTime && hasTimeToSpare {
-		return left
+func windowBeside(window float64, otherCost int64) float64 {
+	return max(window-float64(otherCost), window/2)
+}
+
+// limitBeside returns the limit of the batches beside other writes with the given cost. If those alone exceed the coordinator's
+// share, they cause the failures, and a lower limit would prevent none.
+func (b Buffer) limitBeside(limit float64, otherCost int64) float64 {
+	if float64(otherCost) > b.share() {
+		return max(limit, b.share())
 	}
-	return max(left, window/2)
+	return limit
 }
 
 // sharedWindow returns the cost of the bulk writes that keeps the owner's queue short for other writes. inTransit is the owner's

@@ -157,19 +157,29 @@ func TestIsHurriedBurst(t *testing.T) {
 
 func TestWindowBeside(t *testing.T) {
 	for name, test := range map[string]struct {
-		otherCost      int64
-		sinceOverflow  time.Duration
-		hasTimeToSpare bool
-		want           float64
+		otherCost int64
+		want      float64
 	}{
-		"no other writes":   {0, Forever, true, 800},
-		"a few":             {300, Forever, true, 500},
-		"many":              {700, Forever, true, 400},
-		"after an overflow": {700, time.Second, true, 100},
-		"long after it":     {700, maxLimitTime, true, 400},
-		"a batch that ages": {700, time.Second, false, 400},
+		"no other writes": {0, 800},
+		"a few":           {300, 500},
+		"many":            {700, 400},
 	} {
-		require.Equal(t, test.want, windowBeside(800, test.otherCost, test.sinceOverflow, test.hasTimeToSpare), name)
+		require.Equal(t, test.want, windowBeside(800, test.otherCost), name)
+	}
+}
+
+func TestLimitBeside(t *testing.T) {
+	buffer := Buffer{Bytes: 20_000 * kB, Coordinators: 5}
+	for name, test := range map[string]struct {
+		limit     float64
+		otherCost int64
+		want      float64
+	}{
+		"few other writes":        {64 * kB, 3000 * kB, 64 * kB},
+		"more than the share":     {64 * kB, 4000 * kB, 3400 * kB},
+		"a limit above the share": {5000 * kB, 4000 * kB, 5000 * kB},
+	} {
+		require.InDelta(t, test.want, buffer.limitBeside(test.limit, test.otherCost), 1, name)
 	}
 }
 

@@ -5,7 +5,6 @@ package overload
 import (
 	"context"
 	"fmt"
-	"sync"
 	"testing"
 	"time"
 
@@ -176,21 +175,21 @@ func TestPutsFailNoBurstAfterSyncsHaveBecomeSlow(t *testing.T) {
 	})
 }
 
-// The puts alone fill the buffers.
-func TestLoadWaitsForLargePutsAfterAnOverflow(t *testing.T) {
-	setup{speed: equalVolumes(25e6), memory: 64 << 20}.run(t, 1, func(c *kvtest.Cluster) {
-		var batches *tally
-		var load sync.WaitGroup
-		load.Go(func() { batches = loadFor(c, 4*time.Second, 16, 10) })
-		var puts tally
+// The puts alone overflow the buffers, so some batches must fail.
+func TestMostBatchesAreServedWhileLargePutsOverflow(t *testing.T) {
+	configure := func(_ int, o *kvstore.Options) { o.MaxRequest = 10 * time.Second }
+	setup{speed: equalVolumes(25e6), memory: 64 << 20, configure: configure}.run(t, 1, func(c *kvtest.Cluster) {
+		apply := func(i int) error { return applyWithin(10*time.Second, node(c, 0), fmt.Sprint(i), 3, kvstore.Quorum) }
 		began := time.Now()
-		together(4, func(w int) {
-			for time.Since(began) < 4*time.Second {
-				puts.measure(func() error { return plainPut.write(ctx, node(c, 0), fmt.Sprint("large/", w), value(w, 1e6)) })
-				time.Sleep(time.Millisecond)
-			}
+		batches := beside(25*time.Millisecond, apply, func() {
+			together(7, func(w int) {
+				for time.Since(began) < 10*time.Second {
+					if plainPut.write(ctx, node(c, 0), fmt.Sprint("large/", w), value(w, 1e6)) != nil {
+						time.Sleep(100 * time.Millisecond)
+					}
+				}
+			})
 		})
-		load.Wait()
-		require.Less(c.T, len(batches.failures), 40)
+		require.GreaterOrEqual(c.T, batches.percentServed(), 55)
 	})
 }
