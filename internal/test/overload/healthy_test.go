@@ -153,8 +153,8 @@ func TestLargeValuesCauseNoRefusalOfSmallWrites(t *testing.T) {
 	setup{speed: equalVolumes(10e6)}.run(t, 1, func(c *kvtest.Cluster) {
 		small := beside(20*time.Millisecond, smallPut(c, 0), func() {
 			together(6, func(w int) {
-				for i := range 20 {
-					if plainPut.write(ctx, node(c, w), fmt.Sprint("large/", w, "/", i), value(20*w+i, 256<<10)) != nil {
+				for i := range 60 {
+					if plainPut.write(ctx, node(c, w), fmt.Sprint("large/", w, "/", i), value(60*w+i, 256<<10)) != nil {
 						time.Sleep(50 * time.Millisecond)
 					}
 				}
