@@ -256,15 +256,6 @@ func isHurriedBurst(loadTime, timeout, otherFastest time.Duration) bool {
 	return loadTime < maxBurstTime && timeout <= maxHurriedSyncs*otherFastest
 }
 
-// limitBesideRefusals returns the limit of the batches while the owner's other writes, which have the given history, are being
-// refused. Those would otherwise yield the whole disk to the batches. inTransit is the batches' costInTransit.
-func limitBesideRefusals(now time.Duration, other history, inTransit float64) float64 {
-	if age(now, other.reachedAt) >= CalmTime {
-		return math.Inf(1)
-	}
-	return max(inTransit, minBacklog)
-}
-
 // windowBeside returns what other writes with the given cost leave of a window. A batch keeps half, so that it does not starve.
 func windowBeside(window float64, otherCost int64) float64 {
 	return max(window-float64(otherCost), window/2)

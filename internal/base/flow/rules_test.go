@@ -168,22 +168,6 @@ func TestWindowBeside(t *testing.T) {
 	}
 }
 
-func TestLimitBesideRefusals(t *testing.T) {
-	const now = time.Hour
-	for name, test := range map[string]struct {
-		other           history
-		inTransit, want float64
-	}{
-		"no failures":                 {history{}, 200 * kB, math.Inf(1)},
-		"a limit that nobody reaches": {history{limitedAt: now}, 200 * kB, math.Inf(1)},
-		"refusals":                    {history{reachedAt: now}, 200 * kB, 200 * kB},
-		"a stalled owner":             {history{reachedAt: now}, 0, minBacklog},
-		"past refusals":               {history{reachedAt: now - CalmTime}, 200 * kB, math.Inf(1)},
-	} {
-		require.Equal(t, test.want, limitBesideRefusals(now, test.other, test.inTransit), name)
-	}
-}
-
 func TestLimitBeside(t *testing.T) {
 	buffer := Buffer{Bytes: 20_000 * kB, Coordinators: 5}
 	for name, test := range map[string]struct {

@@ -69,21 +69,6 @@ func TestLoadGivesWayToPutsWithShortTimeouts(t *testing.T) {
 	})
 }
 
-// The puts alone exceed the capacity of the volumes, so they are refused throughout.
-func TestPatientLoadStarvesNoPutsInAnOverload(t *testing.T) {
-	configure := func(_ int, o *kvstore.Options) { o.MaxRequest = 10 * time.Second }
-	setup{speed: equalVolumes(2e6), memory: 256 << 20, configure: configure}.run(t, 1, func(c *kvtest.Cluster) {
-		put := withinASecond(func(ctx context.Context, i int) error {
-			return plainPut.write(ctx, node(c, 0), fmt.Sprint("session/", i), value(i, valueBytes))
-		})
-		apply := func(i int) error { return applyWithin(10*time.Second, node(c, 0), fmt.Sprint(i), 3, kvstore.Quorum) }
-		puts := beside(4*time.Millisecond, put, func() {
-			beside(25*time.Millisecond, apply, func() { time.Sleep(30 * time.Second) })
-		})
-		require.Greater(c.T, puts.served(), 1300)
-	})
-}
-
 func TestReadsRecoverBesideALoadThatFillsTheLinks(t *testing.T) {
 	link := func(from, to int) kvtest.Link {
 		return kvtest.Link{Name: fmt.Sprint(from, "-", to), BytesPerSecond: 2e6}
