@@ -42,7 +42,7 @@ const (
 	maxSharedQueueTime = 100 * time.Millisecond
 	// maxBurstTime is how long an owner must have had bulk writes without a pause before they count as a load.
 	maxBurstTime = 500 * time.Millisecond
-	// maxHurriedSyncs is the longest timeout of a hurried batch, in syncs. A full window can take four, and so can the next.
+	// maxHurriedSyncs is the longest timeout of a hurried batch, as a multiple of the lowest latency of the other writes.
 	maxHurriedSyncs = 8
 	// sharingTime is how long a buffer counts as shared after the last other write. It spans the pause between the renewals of a lock.
 	sharingTime = 10 * time.Second
@@ -251,7 +251,7 @@ func (c crowding) afterFailure(now time.Duration) crowding {
 }
 
 // isHurriedBurst reports whether a batch need not leave space for other calls. A burst soon ends by itself, and under slow syncs
-// a hurried batch would fail if it waited. otherFastest is the lowest latency of the other writes.
+// a hurried batch could fail if it waited. otherFastest is the lowest latency of the other writes.
 func isHurriedBurst(loadTime, timeout, otherFastest time.Duration) bool {
 	return loadTime < maxBurstTime && timeout <= maxHurriedSyncs*otherFastest
 }
