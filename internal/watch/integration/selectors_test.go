@@ -28,10 +28,14 @@ func TestTwoDifferentSelectorsAreRefused(t *testing.T) {
 				require.ErrorIs(c.T, errorOfFirstResult(s.Scan(ctx, kvstore.Group("a"), kvstore.Group(second))), want)
 				require.ErrorIs(c.T, errorOfFirstResult(s.Watch(ctx, kvstore.Group("a"), kvstore.Group(second))), want)
 				require.ErrorIs(c.T, errorOfFirstResult(s.Watch(ctx, kvstore.Key("a"), kvstore.Key(second))), want)
+				require.ErrorIs(c.T, errorOfFirstResult(s.Scan(ctx, kvstore.Prefix("a"), kvstore.Prefix(second))), want)
+				require.ErrorIs(c.T, errorOfFirstResult(s.Watch(ctx, kvstore.Prefix("a"), kvstore.Prefix(second))), want)
+				require.ErrorIs(c.T, errorOfFirstResult(s.Scan(ctx, kvstore.Prefix("a"), kvstore.Group("g"), kvstore.Prefix(second))), want)
 			}
 		}
 	})
-	call, err := kvstore.CallOf([]kvstore.ScanOption{kvstore.Prefix("a"), kvstore.Prefix("b")})
+	// A wrapper may begin its options with an empty prefix, which excludes no key.
+	call, err := kvstore.CallOf([]kvstore.ScanOption{kvstore.Prefix(""), kvstore.Prefix("b")})
 	require.NoError(t, err)
 	require.Equal(t, "b", call.Prefix)
 }
