@@ -28,11 +28,19 @@ func TestDiskProblems(t *testing.T) {
 		"deleted yesterday":     {diskhealth.Report{LostFile: cause, LostFileAge: 25 * time.Hour}, false, nil},
 	} {
 		var names []string
-		for _, c := range diskProblems(test.report, test.refusesWrites) {
+		for _, c := range diskProblems(test.report, test.refusesWrites, true) {
 			names = append(names, c.Name)
 			require.ErrorIs(t, c.Advice, cause, name)
 			require.Equal(t, condition.Listed, c.Urgency, name)
 		}
 		require.Equal(t, test.want, names, name)
 	}
+}
+
+func TestOnlyAReplicaIsAdvisedToGiveUpATable(t *testing.T) {
+	table := diskhealth.Table{Name: "data/7.table", Err: io.ErrUnexpectedEOF}
+	require.ErrorContains(t, unreadableTableAdvice(table, true), "add .damaged to the name of data/7.table")
+	alone := unreadableTableAdvice(table, false)
+	require.ErrorContains(t, alone, "restore a backup")
+	require.NotContains(t, alone.Error(), ".damaged")
 }
