@@ -27,13 +27,15 @@ func withSlowReplica(nodes int, percent int64) setup {
 }
 
 // forEachSlowReplica runs a load at the given level beside replicas of several speeds, and checks that no call fails.
-func forEachSlowReplica(t *testing.T, level kvstore.Consistency, check func(c *kvtest.Cluster, l load, r loadResult, percent int64)) {
+func forEachSlowReplica(t *testing.T, level kvstore.Consistency, workersPerNode int,
+	check func(c *kvtest.Cluster, l load, r loadResult, percent int64),
+) {
 	for _, nodes := range effort.ChooseByLevel([]int{3}, []int{3, 9}, []int{3, 9}) {
 		for _, percent := range []int64{100, 70} {
 			t.Run(fmt.Sprintf("%dnodes-%dpercent", nodes, percent), func(t *testing.T) {
 				withSlowReplica(nodes, percent).run(t, 1, func(c *kvtest.Cluster) {
 					batches := nodes * effort.ChooseByLevel(50, 100, 200)
-					l := load{workers: 5 * nodes, batches: batches, keysPerBatch: 16, coordinators: nodes, level: level}
+					l := load{workers: workersPerNode * nodes, batches: batches, keysPerBatch: 16, coordinators: nodes, level: level}
 					r := l.run(c)
 					c.T.Log(r)
 					require.NoError(c.T, r.batches.firstFailure())
@@ -47,15 +49,20 @@ func forEachSlowReplica(t *testing.T, level kvstore.Consistency, check func(c *k
 }
 
 func TestLoadAtAllFollowsItsSlowestReplica(t *testing.T) {
-	forEachSlowReplica(t, kvstore.All, func(c *kvtest.Cluster, _ load, r loadResult, _ int64) { require.Zero(c.T, r.missed) })
+	forEachSlowReplica(t, kvstore.All, 5, func(c *kvtest.Cluster, _ load, r loadResult, _ int64) { require.Zero(c.T, r.missed) })
 }
 
 func TestSlowerReplicaCatchesUpAfterALoadAtQuorum(t *testing.T) {
-	forEachSlowReplica(t, kvstore.Quorum, func(c *kvtest.Cluster, l load, r loadResult, percent int64) {
+	// These workers saturate the volumes, but their batches together fit into one WAL buffer. With more, a second
+	// buffer can overflow while the slower replica's is full, which fails a call.
+	const workersPerNode = 2
+	forEachSlowReplica(t, kvstore.Quorum, workersPerNode, func(c *kvtest.Cluster, l load, r loadResult, percent int64) {
 		require.Less(c.T, r.small.percentile(99), 450*time.Millisecond)
 		if percent == 100 {
 			// Even an equal replica is the slower one while only it compacts, so it can miss a few batches.
 			require.Less(c.T, r.missed, l.batches*l.keysPerBatch/20)
+		} else {
+			require.NotZero(c.T, r.missed, "the slower replica has nothing to catch up on")
 		}
 		require.Eventually(c.T, func() bool { return node(c, 2).Health(ctx) == nil }, 30*time.Second, time.Second)
 		for k := l.keysPerBatch; k < (l.batches+1)*l.keysPerBatch; k += l.keysPerBatch {
