@@ -124,7 +124,7 @@ func parseDuration(s string) (time.Duration, error) {
 	if d, err := settings.ParseDuration(s); err == nil && d >= time.Millisecond {
 		return d, nil
 	}
-	return 0, errors.New("use seconds, or a duration such as 500ms or 1h30m, of at least 1ms")
+	return 0, errors.New("use seconds, or a duration such as 500ms or 1h30m, from 1ms to 292 years")
 }
 
 // unquoteETag strips the quotes from an ETag, and the W/ prefix that a proxy may have added.
