@@ -85,6 +85,9 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]rawFields, error) 
 	f := rawFields{}
 	for i, name := range l.columns[:min(len(cells), len(l.columns))] {
 		f[name] = cells[i]
+		if name == "" && i < len(l.header) {
+			f.checkUnusedField(strings.TrimSpace(l.header[i]), cells[i])
+		}
 		if name == "" && !l.named && countUsedCells(cells[i:i+1]) > 0 {
 			t.warn(fmt.Sprintf("column %d is left out", i+1))
 		}
