@@ -42,7 +42,7 @@ func TestTTLCountsFromAStepOfAllClocks(t *testing.T) {
 	})
 }
 
-func TestOnlyTTLsAtAMajorityWaitForTheClocks(t *testing.T) {
+func TestOnlyTTLsWaitForTheClocks(t *testing.T) {
 	const oneWay = 20 * time.Millisecond
 	o := &kvtest.Options{Distance: func(int, int) time.Duration { return oneWay }}
 	for _, test := range []struct {
@@ -52,7 +52,8 @@ func TestOnlyTTLsAtAMajorityWaitForTheClocks(t *testing.T) {
 	}{
 		{"SET k v EX 100", kvstore.Default, 2},
 		{"SET k v", kvstore.Default, 1},
-		{"SET k v EX 100", kvstore.One, 0},
+		{"SET k v EX 100", kvstore.One, 1},
+		{"SET k v", kvstore.One, 0},
 	} {
 		withWires(t, o, func(t testing.TB, c *kvtest.Cluster, _ []*wire) {
 			w, stop := connectAt(t, c.Node(0).DB(), Options{Write: test.level})
@@ -64,4 +65,23 @@ func TestOnlyTTLsAtAMajorityWaitForTheClocks(t *testing.T) {
 			require.LessOrEqual(t, int((c.Now()-began)/(2*oneWay)), test.roundTrips, test)
 		})
 	}
+}
+
+func TestTTLCountsFromAStepOverSlowLinks(t *testing.T) {
+	o := &kvtest.Options{Distance: func(int, int) time.Duration { return 280 * time.Millisecond }}
+	withWires(t, o, func(t testing.TB, c *kvtest.Cluster, _ []*wire) {
+		for i, level := range []kvstore.Consistency{kvstore.Quorum, kvstore.One} {
+			w, stop := connectAt(t, c.Node(0).DB(), Options{Write: level})
+			defer stop()
+			time.Sleep(10 * time.Second)
+			offset := time.Duration(i+1) * 55 * time.Minute
+			stepAllClocks(c, offset)
+			require.Equal(t, "+OK", w.do("SET k v EX 3600"))
+			expires := time.Now().Add(offset + time.Hour)
+			time.Sleep(10 * time.Second)
+			it, err := c.Node(1).DB().Get(t.Context(), "k")
+			require.NoError(t, err)
+			assert.WithinDuration(t, expires, it.Expires, 3*time.Second, level)
+		}
+	})
 }
