@@ -12,6 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/lsm/vfs"
 )
 
 // This file reads environment variables and config files, to fill in the flags that are missing from the command
@@ -110,6 +111,9 @@ func yamlFlagValues(n *yaml.Node) (all []string, ok bool) {
 func setFlagIfUnset(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
 	if name := strings.TrimSuffix(f.Name, "-file"); flags.Changed(name) || flags.Changed(name+"-file") {
 		return nil
+	}
+	if err := settings.CheckTilde(vfs.OS, f.Name, value); err != nil {
+		return err
 	}
 	f.Changed = true
 	err := f.Value.Set(value)
