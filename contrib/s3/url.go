@@ -69,7 +69,7 @@ func Open(address string) (*Bucket, error) {
 	}
 	trustCABundle(transport, settings)
 	client, err := minio.New(endpoint.Host, &minio.Options{
-		Creds: creds, Secure: endpoint.Scheme == "https", Region: region, Transport: transport,
+		Creds: creds, Secure: endpoint.Scheme == "https", Region: region, Transport: answerRecorder{transport},
 		// Make only one attempt, because the archiver retries failed requests itself.
 		MaxRetries: 1,
 	})
