@@ -14,6 +14,22 @@ func startWithoutFounder(w *world) {
 	w.start(0, 1, 2)
 }
 
+// startFoundersThatRanAlone lets three nodes take writes alone, and then gives them each other as seeds.
+func startFoundersThatRanAlone(w *world) {
+	for i := range 3 {
+		w.start(i)
+		w.writeThrough(i)
+		for range 5 {
+			w.write()
+		}
+		w.pauseWriting()
+		w.stop(i)
+	}
+	w.NotEmpty(w.ledger.entries)
+	w.setAll(func(o *kvstore.Options) { o.Seeds, o.Expect = addresses(0, 1, 2), 3 })
+	w.start(0, 1, 2)
+}
+
 // beginWithOddSeed returns a setup that bootstraps three nodes, the last with modified settings.
 func beginWithOddSeed(odd func(*kvstore.Options)) func(*world) {
 	return func(w *world) {
@@ -160,6 +176,52 @@ var foundingRows = []row{
 			w.settings[i].Seeds = addresses(0)
 			w.restart(i)
 			w.stop(3)
+		},
+	},
+	{
+		name:   "the founders have run alone, and their data is exported",
+		cause:  startFoundersThatRanAlone,
+		says:   []string{"Export its data first"},
+		forAll: true,
+		remedy: func(w *world) {
+			var exported []kvstore.Item
+			for i := range 3 {
+				w.ErrorContains(w.Node(i).DB().Ready(w.ctx), "Export its data first")
+				present := w.settings[i]
+				w.settings[i].Seeds, w.settings[i].Expect = nil, 0
+				w.restart(i)
+				w.settings[i] = present
+				for item, err := range w.Node(i).DB().Scan(w.ctx) {
+					w.NoError(err)
+					exported = append(exported, item)
+				}
+				w.stop(i)
+			}
+			w.startEmpty(0, 1, 2)
+			w.Settle()
+			for _, item := range exported {
+				_, err := w.db().Put(w.ctx, item.Key, item.Value)
+				w.NoError(err)
+			}
+		},
+	},
+	{
+		name: "a node that has run alone is kept apart",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.alone(3)
+			w.expect(3)
+			w.restart(3)
+		},
+		says: []string{"To keep it apart instead, leave it without"},
+		remedy: func(w *world) {
+			i := w.speaker("To keep it apart instead, leave it without")
+			w.settings[i].Seeds, w.settings[i].Expect = nil, 0
+			w.restart(i)
+			w.NoError(w.Node(i).DB().Health(w.ctx))
+			_, err := w.Node(i).DB().Get(w.ctx, "elsewhere")
+			w.NoError(err)
+			w.stop(i)
 		},
 	},
 	{
