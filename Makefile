@@ -10,7 +10,7 @@ check:
 test:
 	go test -tags=invariants ./...
 
-# Rewrites the lists of promised names in api/.
+# Adds new exported names to the list of those that are promised.
 .PHONY: api
 api:
 	go test ./internal/test/archtest -run '^TestAPI$$' -rewrite

@@ -20,7 +20,7 @@ type traits uint8
 
 const (
 	broken        traits = 1 << iota // It does not compile against the new code.
-	usesInternals                    // It names something that a user's program cannot.
+	usesInternals                    // It names something that is not promised to a user's program.
 	edited                           // The new version lacks it, or has another text.
 	startsProcess
 )
@@ -141,8 +141,29 @@ func (p *pruner) markTraits(pkg *packages.Package) {
 	for name, object := range pkg.TypesInfo.Uses {
 		if d := p.declarationAt(name.Pos()); d != nil {
 			d.mark(p.traitsOfUse(pkg.Types, object))
+			if p.testsUnpromisedName(d, object) {
+				d.mark(usesInternals)
+			}
 		}
 	}
+}
+
+// testsUnpromisedName reports whether object is a name of d's own package that may change freely. Such a name of another
+// package only sets up a scenario, as vfs.Faulty does.
+func (p *pruner) testsUnpromisedName(d *declaration, object types.Object) bool {
+	pkg := object.Pkg()
+	if pkg == nil || pkg.Name() == "main" || object.Parent() != pkg.Scope() {
+		return false
+	}
+	file := p.fileAt(object.Pos())
+	dir := path.Dir(file)
+	if file == "" || isTestCode(file) || dir != path.Dir(d.file) {
+		return false
+	}
+	if dir == "." {
+		dir = "kvstore"
+	}
+	return !slices.Contains(p.promised, dir+"."+object.Name())
 }
 
 // importAt returns the import whose path begins at pos, or nil.

@@ -18,6 +18,9 @@ import (
 
 var testName = regexp.MustCompile(`^(Test|Example|Fuzz)([^a-z]|$)`)
 
+// promisedList is the file with the names that users' programs may rely on.
+const promisedList = "internal/test/archtest/testdata/promised.txt"
+
 // A selection says which old tests of a module remain, and why the others do not.
 type selection struct {
 	dirs                               []string // relative to the tree
@@ -28,6 +31,7 @@ type selection struct {
 type pruner struct {
 	tree         string
 	src          sources
+	promised     []string // the names in promisedList
 	files        *token.FileSet
 	declarations []*declaration           // sorted by position
 	imports      map[token.Pos]*importUse // of all test code
@@ -40,9 +44,14 @@ type importUse struct {
 	users []*declaration
 }
 
-// prune leaves only the tests of a module that use public packages, and returns them.
+// prune leaves only the tests of a module that check promised names, and returns them.
 func prune(ctx context.Context, src sources, tree, module string, onlyEdited bool) (selection, error) {
 	p := &pruner{tree: tree, src: src, files: token.NewFileSet(), imports: map[token.Pos]*importUse{}, contents: map[string][]byte{}}
+	list, err := os.ReadFile(filepath.Join(src.after, promisedList))
+	if err != nil {
+		return selection{}, err
+	}
+	p.promised = strings.Fields(string(list))
 	loaded, err := packages.Load(&packages.Config{
 		Context:    ctx,
 		Dir:        filepath.Join(tree, module),

@@ -18,18 +18,14 @@ func must(t *testing.T, err error) {
 }
 
 func TestIntendedDifferencesAreInTheUpgradeNotes(t *testing.T) {
-	recent, err := os.ReadFile("../../docs/upgrading.md")
+	page, err := os.ReadFile("../../docs/upgrading.md")
 	must(t, err)
-	older, err := os.ReadFile("../../docs/upgrading-older.md")
-	must(t, err)
-	pages := string(recent) + "\n## " + string(older) // The heading marker ends the last section of the first page.
+	notes := strings.Join(strings.Fields(string(page)), " ")
 	list, err := parseIntended(intendedText)
 	must(t, err)
 	for _, difference := range list {
-		_, notes, _ := strings.Cut(pages, "\n## From "+difference.release)
-		notes, _, _ = strings.Cut(notes, "\n## ")
-		if !strings.Contains(strings.Join(strings.Fields(notes), " "), difference.reason) {
-			t.Errorf("the notes for upgrading from %s lack %q", difference.release, difference.reason)
+		if !strings.Contains(notes, difference.reason) {
+			t.Errorf("the upgrade notes lack %q", difference.reason)
 		}
 	}
 }
@@ -112,9 +108,15 @@ func TestFirstDifferenceSeesAnExpiry(t *testing.T) {
 	}
 }
 
-// countRegressions judges a difference by the real intended.txt.
+const sampleDifferences = `
+0.7.0 | answers: .*: was ok, then absent; now ok, then empty set until tick \d+ | an emptied set keeps its expiry
+0.7.0 | answers: [\w.]+\([^N]*\) on absent \(now empty .*\): .* | so it has a key, unless TTLIfNone refills it
+0.7.0 | traffic: failures in locks .* | an overloaded lock drops waiters later | 1.25 times + 3
+`
+
+// countRegressions judges a difference by sampleDifferences.
 func countRegressions(t *testing.T, release, part string, d difference) int {
-	list, err := parseIntended(intendedText)
+	list, err := parseIntended(sampleDifferences)
 	must(t, err)
 	found := newFindings(t.Output(), list, release)
 	found.addSimulated(part, 1, &d)
@@ -175,6 +177,7 @@ func TestTagsAndSkipsAreNotEdits(t *testing.T) {
 		"after/store.go":         "package store\n",
 		"before/slow_test.go":    header + "func TestSlow(t *testing.T) {\n\tt.Log()\n}\n",
 		"after/slow_test.go":     tag + header + "func TestSlow(t *testing.T) {\n\teffort.SkipInQuickRun(t)\n\n\tt.Log()\n}\n",
+		"after/" + promisedList:  "",
 		"before/removed_test.go": tag + header + "func TestRemoved(t *testing.T) { t.Fail() }\n",
 	})
 	tree, err := mixVersions(src)
@@ -206,18 +209,20 @@ func TestKept(t *testing.T)     { expect(t, Kept == 1) }
 func TestChanged(t *testing.T)  { t.Run("sub", func(t *testing.T) { expect(t, Changed == 1) }) }
 func TestInternal(t *testing.T) { expect(t, peek() == 1) }
 func TestRenamed(t *testing.T)  { expect(t, strings.Repeat("a", renamed) == "a") }
+func TestUnpromised(t *testing.T) { expect(t, Unpromised == 1) }
 func TestNeverPassed(t *testing.T) { t.Fail() }
 `
 
 // The new version changes a public result, and edits its test to match.
 func TestOldTestsFindAnEditedExpectation(t *testing.T) {
 	src := writeSources(t, map[string]string{
-		"before/go.mod":        "module store\n\ngo 1.26\n",
-		"before/store.go":      "package store\n\nvar Kept, Changed, hidden, renamed = 1, 1, 1, 1\n",
-		"before/store_test.go": oldTests,
-		"after/go.mod":         "module store\n\ngo 1.26\n",
-		"after/store.go":       "package store\n\nvar Kept, Changed, hidden = 1, 2, 2\n",
-		"after/store_test.go":  strings.Replace(oldTests, "Changed == 1", "Changed == 2", 1),
+		"before/go.mod":         "module store\n\ngo 1.26\n",
+		"before/store.go":       "package store\n\nvar Kept, Changed, Unpromised, hidden, renamed = 1, 1, 1, 1, 1\n",
+		"before/store_test.go":  oldTests,
+		"after/go.mod":          "module store\n\ngo 1.26\n",
+		"after/store.go":        "package store\n\nvar Kept, Changed, Unpromised, hidden = 1, 2, 2, 2\n",
+		"after/" + promisedList: "kvstore.Changed\nkvstore.Kept\n",
+		"after/store_test.go":   strings.Replace(oldTests, "Changed == 1", "Changed == 2", 1),
 	})
 
 	tree, err := mixVersions(src)
@@ -233,7 +238,7 @@ func TestOldTestsFindAnEditedExpectation(t *testing.T) {
 	must(t, err)
 	s, err := prune(t.Context(), src, tree, ".", true)
 	must(t, err)
-	if s.chosen != 1 || s.internal != 1 || s.broken != 1 || s.unedited != 2 {
+	if s.chosen != 1 || s.internal != 2 || s.broken != 1 || s.unedited != 2 {
 		t.Errorf("want only the edited test to be chosen, got %+v", s)
 	}
 }
@@ -254,6 +259,7 @@ func TestUnit(t *testing.T)    { loadCertificates() }
 		"before/cmd/kvctl/testdata/del.txtar": "old",
 		"after/cmd/kvctl/main_test.go":        test,
 		"after/cmd/kvctl/testdata/del.txtar":  "new",
+		"after/" + promisedList:               "",
 		"after/cmd/kvctl/go.mod":              "module kvctl\n\ngo 1.26\n",
 		"after/cmd/kvctl/main.go":             "package main\n\nconst exitUsage = 2\n\nfunc loadCertificates() {}\n",
 	})

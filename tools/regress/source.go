@@ -13,9 +13,6 @@ import (
 	"strings"
 )
 
-// oldestRelease is the first one with the calls that package everyday makes.
-const oldestRelease = "0.5.0"
-
 // sources names the temporary copies of the two versions.
 type sources struct {
 	work   string // contains the other directories
@@ -23,17 +20,15 @@ type sources struct {
 	after  string
 }
 
-// everyday returns the directory with the files of the working tree's package everyday that build with any release.
+// everyday returns the directory with the files of the working tree's package everyday that both versions run.
 func (s sources) everyday() string { return filepath.Join(s.work, "everyday") }
 
 // unpack copies all that a run needs, so that the user can go on editing.
-func (s sources) unpack(ctx context.Context, from, release, to string) error {
+func (s sources) unpack(ctx context.Context, from, to string) error {
 	if err := unpackCommit(ctx, s.before, from); err != nil {
 		return err
 	}
-	isPortable := func(name string) bool {
-		return name != "everyday_test.go" && (name != "newer_test.go" || release != oldestRelease)
-	}
+	isPortable := func(name string) bool { return name != "everyday_test.go" }
 	if err := copyTree(s.everyday(), filepath.Join(*repository, everydayDir), isPortable); err != nil {
 		return err
 	}
@@ -93,7 +88,7 @@ func copyFile(target, source string) error {
 }
 
 // releaseLine matches a release and its commit in tools/released.sh, which lists the oldest first.
-var releaseLine = regexp.MustCompile(`(?m)^([\d.]+)\) commit=(\w+)`)
+var releaseLine = regexp.MustCompile(`(?m)^([\w.-]+)\) commit=(\w+)`)
 
 // lastReleaseOf returns the newest release that a version or commit includes. The empty version is the last release.
 func lastReleaseOf(ctx context.Context, version string) (string, error) {
@@ -109,11 +104,8 @@ func lastReleaseOf(ctx context.Context, version string) (string, error) {
 		if _, err := run(ctx, *repository, "git", "merge-base", "--is-ancestor", commit, version); err == nil {
 			return release, nil
 		}
-		if release == oldestRelease {
-			break
-		}
 	}
-	return "", fmt.Errorf("cannot compare with %q; name a release or a commit of this clone, from %s on", version, oldestRelease)
+	return "", fmt.Errorf("cannot compare with %q; name a release or a commit of this clone", version)
 }
 
 // systemTag adds the tests of whole systems, which a plain "go test" leaves out.

@@ -152,8 +152,8 @@ func (d declarations) addMember(f fileScope, owner, name string, typ ast.Expr) {
 	d.add(f, owner+"."+name, typ)
 }
 
-// reachable returns the symbols that can be reached from the roots through types and the wanted members.
-func (d declarations) reachable(roots []symbol, wanted func(member string) bool) map[symbol]bool {
+// reachable returns the symbols that can be reached from the roots through types and exported members.
+func (d declarations) reachable(roots []symbol) map[symbol]bool {
 	reached := map[symbol]bool{}
 	for queue := roots; len(queue) > 0; queue = queue[1:] {
 		s := queue[0]
@@ -163,9 +163,7 @@ func (d declarations) reachable(roots []symbol, wanted func(member string) bool)
 		reached[s] = true
 		queue = append(queue, d[s].mentions...)
 		for _, member := range d[s].members {
-			if wanted(member) {
-				queue = append(queue, symbol{s.pkg, s.name + "." + member})
-			}
+			queue = append(queue, symbol{s.pkg, s.name + "." + member})
 		}
 	}
 	return reached

@@ -23,9 +23,6 @@ type call struct {
 
 func (c call) String() string { return c.name }
 
-// keysOnly has the option of that name, or none if a release under comparison lacks it.
-var keysOnly []kvstore.ScanOption
-
 // A theme lists the calls that suit one type of value.
 var themes = [][]call{valueCalls, valueCalls, counterCalls, setCalls, mapCalls}
 
@@ -170,7 +167,7 @@ func (s *step) apply() (any, error) {
 func (s *step) scan() (any, error) {
 	options := []kvstore.ScanOption{s.selector, s.level()}
 	if argument(s, "values", "KeysOnly") == "KeysOnly" {
-		options = append(options, keysOnly...)
+		options = append(options, kvstore.KeysOnly)
 	}
 	var described []string
 	for it, err := range s.db.Scan(s.ctx, options...) {

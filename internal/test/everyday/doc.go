@@ -5,8 +5,8 @@
 // fail, and each pattern has a budget for its latency, messages and disk writes.
 //
 // For tools/regress, the package also runs scenarios whose parameters are drawn from a seed, and reports what it
-// observed. That program builds every file except everyday_test.go against older releases too, back to 0.5.0, so these
-// files use only names that those releases have.
+// observed. That program builds every file except everyday_test.go against the last release too, so these files use
+// only names that it has.
 //
 //	everyday  the test, and the phases of one run
 //	patterns  the table of patterns, with their loads and budgets
@@ -28,5 +28,4 @@
 //	writes      puts and batches on slow, uneven or limited disks
 //	sequences   one caller's random sequences of calls, and their answers
 //	calls       the calls of those sequences
-//	newer       the options that not all of those releases have
 package everyday

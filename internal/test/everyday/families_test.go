@@ -82,7 +82,7 @@ func drawScans(d *drawer) pattern {
 	options := []kvstore.ScanOption{kvstore.Prefix("items/")}
 	switch choose(d, "scan", "prefix", "prefix", "keys-only", "group") {
 	case "keys-only":
-		options = append(options, keysOnly...)
+		options = append(options, kvstore.KeysOnly)
 	case "group":
 		key = kvstore.Group("items").Key
 		options = []kvstore.ScanOption{kvstore.Group("items")}
