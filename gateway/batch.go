@@ -11,7 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
-	"example.com/kvstore/internal/room"
+	"example.com/kvstore/internal/load/room"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/bridge"
-	"example.com/kvstore/internal/room"
+	"example.com/kvstore/internal/load/room"
 	"example.com/kvstore/internal/web"
 )
 

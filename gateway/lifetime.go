@@ -4,7 +4,7 @@ import (
 	"context"
 	"net/http"
 
-	"example.com/kvstore/internal/pause"
+	"example.com/kvstore/internal/base/pause"
 )
 
 // This file decides when a request is cancelled, or is too late to be executed.

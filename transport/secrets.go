@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"example.com/kvstore/internal/secret"
+	"example.com/kvstore/internal/base/secret"
 )
 
 // Whitespace around a key or token is ignored. If both sides set flagTrimsSecrets, they authenticate with the

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/run"
-	"example.com/kvstore/internal/room"
+	"example.com/kvstore/internal/load/room"
 )
 
 func TestReadsOfAConnectionTakeTurns(t *testing.T) {

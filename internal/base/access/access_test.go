@@ -18,7 +18,7 @@ import (
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/group"
-	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/internal/base/wording"
 )
 
 var (

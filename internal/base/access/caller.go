@@ -10,7 +10,7 @@ import (
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/group"
-	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/internal/base/wording"
 )
 
 // A Class identifies the right that an operation requires. The zero Class is denied to every caller, so an

@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/secret"
+	"example.com/kvstore/internal/base/secret"
 )
 
 const (
