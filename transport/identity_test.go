@@ -1,6 +1,8 @@
 package transport
 
 import (
+	"io"
+	"net"
 	"strings"
 	"testing"
 
@@ -9,12 +11,18 @@ import (
 
 func TestIdentityEncoding(t *testing.T) {
 	id := Identity{Cluster: [16]byte{1, 2}, Name: "orders", Node: "n1", Addr: "10.0.0.1:7000",
-		MinVersion: 1, MaxVersion: 7, Features: 1<<63 | 5, Boot: 1 << 62}
+		MinVersion: 1, MaxVersion: 7, Features: 1<<63 | 5, Boot: 1 << 62, Release: 10_002}
 	b, err := AppendIdentity([]byte("x"), id)
 	require.NoError(t, err)
 	b = b[1:]
 	got, err := DecodeIdentity(append(b, "what a later version adds"...))
 	require.NoError(t, err)
+	require.Equal(t, id, got)
+	// Version 0.9.0 sends no release.
+	b = b[:len(b)-4]
+	got, err = DecodeIdentity(b)
+	require.NoError(t, err)
+	id.Release = 0
 	require.Equal(t, id, got)
 	for n := range b {
 		_, err := DecodeIdentity(b[:n])
@@ -56,5 +64,43 @@ func TestIdentityVersions(t *testing.T) {
 				require.ErrorIs(t, err, ErrVersion)
 			}
 		}
+	}
+}
+
+func TestRefusalNamesTheSideToUpgrade(t *testing.T) {
+	current := Identity{Node: "new", Features: 0xf8, Release: 10_000}
+	for _, old := range []Identity{
+		{Node: "old", Features: 0x08},
+		{Node: "old", Features: 0x08, Release: 10_000},
+	} {
+		_, err := current.Version(old)
+		require.ErrorContains(t, err, `upgrade the node "old"`)
+		_, err = old.Version(current)
+		require.ErrorContains(t, err, `upgrade the node "old"`)
+	}
+	_, err := current.Version(Identity{Node: "last release", Features: 0xf8})
+	require.NoError(t, err)
+}
+
+func TestSideBelowALaterMinimumSaysToUpgradeItself(t *testing.T) {
+	for want, cfg := range map[string]*Config{
+		`upgrade the node "here"`: {Identity: func() Identity { return Identity{Node: "here", Release: 10_000} }},
+		"upgrade the client":      {Identity: func() Identity { return Identity{Release: 10_000} }, AsClient: true},
+	} {
+		here, there := net.Pipe()
+		refused := make(chan struct{})
+		go func() {
+			defer close(refused)
+			defer there.Close()
+			readHello(there)
+			later, _ := appendHello(nil, hello{flags: flagClient, identity: Identity{Node: "there", Release: 12_000}})
+			there.Write(later)
+			io.ReadFull(there, make([]byte, proofBytes))
+			sendProofOrRefusal(there, ErrVersion, nil)
+		}()
+		_, err := handshake(here, cfg, true)
+		require.ErrorIs(t, err, ErrVersion)
+		require.ErrorContains(t, err, want)
+		<-refused
 	}
 }

@@ -112,7 +112,7 @@ func (c *Cluster) findNodeWithTLSMismatch(ctx context.Context, hungUp []LiveMemb
 
 // openDialer returns a dial-only endpoint without a cluster key.
 func (c *Cluster) openDialer(security *tls.Config) (*transport.Mux, error) {
-	identity := transport.Identity{Name: c.cfg.Cluster, Node: c.store.Self.ID, Features: c.cfg.handshakeFeatureBits()}
+	identity := c.identityWithoutAddress()
 	return transport.NewMux(cmp.Or(c.cfg.Transport, transport.TCP()), transport.MuxConfig{
 		TLS: security, Identity: func() transport.Identity { return identity },
 	})

@@ -1,6 +1,7 @@
 package release
 
 import (
+	"fmt"
 	"os"
 	"regexp"
 	"testing"
@@ -20,4 +21,11 @@ func TestVersionIsThatOfTheChangelog(t *testing.T) {
 	} else {
 		require.Equal(t, "v"+newest, Version)
 	}
+}
+
+func TestNumberIsThatOfTheVersion(t *testing.T) {
+	var major, minor, patch int
+	_, err := fmt.Sscanf(Version, "v%d.%d.%d", &major, &minor, &patch)
+	require.NoError(t, err)
+	require.Equal(t, major*1_000_000+minor*1_000+patch, Number)
 }
