@@ -104,11 +104,7 @@ func (c *cluster) fill(w workload) error {
 		return nil
 	}
 	c.filled = true
-	do := "fill"
-	if w.updated {
-		do = "update"
-	}
-	_, err := runCommand(c.nodes[:1], do)
+	_, err := runCommand(c.nodes[:1], "fill")
 	return err
 }
 

@@ -48,8 +48,6 @@ func (l load) runCaller(t *tally, draw func() int) error {
 	}
 	switch l.Mix.Call {
 	case "":
-	case callUpdate:
-		op = func(ctx context.Context) error { return l.update(ctx, buf, draw()) }
 	case callTouch, callCount, callCart:
 		var err error
 		if op, err = l.serviceCaller(); err != nil {

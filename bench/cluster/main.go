@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-const suiteNames = "embedded, client, failure, phases, sustained, light, overload, levels, strong, strong-failure, released, calls, redis"
+const suiteNames = "embedded, client, failure, phases, sustained, light, overload, levels, strong, strong-failure, calls, redis"
 
 // options holds the settings of a benchmark run.
 type options struct {

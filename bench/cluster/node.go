@@ -204,8 +204,6 @@ func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error)
 		return c.fillCollections(ctx)
 	case "load-caches":
 		return c.loadCaches(ctx)
-	case "update":
-		return c.updateAll(ctx)
 	case "close":
 		return c.node.(kvNode).db.Close()
 	case "joined":

@@ -9,19 +9,13 @@ import (
 
 func TestStrongSuites(t *testing.T) {
 	t.Parallel()
-	self, err := os.Executable()
-	require.NoError(t, err)
 	for name, args := range map[string][]string{
 		"strong":         {"-systems", "kvstore"},
 		"strong-failure": {"-systems", "kvstore", "-workloads", "kill", "-warm", "400ms"},
 		"light":          {},
 		"levels":         {"-workloads", "get-all,get-strong,put-strong"},
-		"released":       {"-systems", "released", "-released", self, "-workloads", "update,get-updated-restarted"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if name == "released" {
-				long(t)
-			}
 			t.Parallel()
 			results, err := brief(t, t.TempDir(), append(args, "-suite", name)...)
 			require.NoError(t, err)

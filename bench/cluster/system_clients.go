@@ -15,10 +15,17 @@ import (
 )
 
 // init registers the systems that reach kvstore from a separate client process.
+// The nodes of these systems run the earlier build that -released names. So does the client of the second.
+const (
+	releasedSystem = "released"
+	releasedClient = "released-client"
+)
+
 func init() {
 	for name, connections := range map[string]int{"client": 0, "client-1": 1, "client-4": 4, "client-8": 8} {
 		systems[name] = system{open: openKV(nil), dial: dialClient(client.Options{Connections: connections}), ours: true}
 	}
+	systems[releasedSystem] = system{open: openKV(nil), released: true}
 	systems[releasedClient] = system{open: openKV(nil), dial: dialClient(client.Options{}), released: true}
 	systems["clients"] = system{open: openKV(nil), dial: dialClients, ours: true}
 	systems["apart"] = system{open: openKV(nil), dial: dialClient(client.Options{}), dialers: 3, ours: true}

@@ -23,11 +23,7 @@ type workload struct {
 	name string
 	mix
 	// unsynced makes the nodes sync the write-ahead log periodically instead of on every write.
-	unsynced bool
-	// updated makes the initial fill write the keys with Update.
-	updated bool
-	// restarted restarts all nodes after the initial fill.
-	restarted  bool
+	unsynced   bool
 	valueBytes int // 0 means the -value flag
 	// rate is the number of calls per second that all callers together make in the "light" suite.
 	rate float64
@@ -46,7 +42,7 @@ type workload struct {
 // sharesClusterWith reports whether next may reuse the cluster on which w has run.
 func (w workload) sharesClusterWith(next workload) bool {
 	wantsReuse := next.reusesCluster && w.name != "" && w.unsynced == next.unsynced
-	readsSameData := w.Gets == 100 && next.Gets > 0 && w.valueBytes == next.valueBytes && w.updated == next.updated
+	readsSameData := w.Gets == 100 && next.Gets > 0 && w.valueBytes == next.valueBytes
 	return wantsReuse || readsSameData
 }
 
