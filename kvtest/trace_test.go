@@ -57,7 +57,7 @@ func runChaos(t *testing.T, seed uint64) (hash uint64, lines []string) {
 // TestTrace: one seed gives one trace, and another seed another. One run of all may differ:
 // on a machine that is busy with other things the kernel takes the only thread away in the
 // middle of an instant, and the Go scheduler then goes on with another goroutine; of a
-// thousand runs one or two are met by that. So -seeds does not change how many there are.
+// thousand runs one or two are met by that. So -kvtest.seeds does not change how many there are.
 func TestTrace(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const runs, mayDiffer = 3, 1

@@ -21,7 +21,7 @@ seed=$HUNT_FROM
 failures=0
 others=0
 
-# simulations lists the package and the name of each test that takes its seeds from the flag -seed.
+# simulations lists the package and the name of each test that takes its seeds from the flag -kvtest.seed.
 simulations() {
 	grep -rlE --include='*_test.go' '(kvtest\.|sim\.Many)Seeds\(' . | sort | xargs awk '
 		/^func / {test = $2 ~ /^Test/ ? substr($2, 1, index($2, "(") - 1) : ""}
@@ -53,9 +53,9 @@ turn_of() {
 try() {
 	local kept=$HUNT_DIR/$2-$seed.log sample= order=${GOROUTINE_ORDER:-$((seed % 2 ? seed : 0))}
 	[[ $2 != TestEveryday ]] || sample=-sample=10 # All runs of one seed would take minutes.
-	if ! (cd "$1" && GOROUTINE_ORDER=$order exec "$(binary "$1")" -test.run="^$2\$" -test.timeout=10m -seed="$seed" $sample) >"$work/log" 2>&1; then
+	if ! (cd "$1" && GOROUTINE_ORDER=$order exec "$(binary "$1")" -test.run="^$2\$" -test.timeout=10m -kvtest.seed="$seed" $sample) >"$work/log" 2>&1; then
 		mkdir -p "$HUNT_DIR"
-		echo "at commit $commit: GOROUTINE_ORDER=$order tools/replayable.sh $1 -count=1 -run '^$2\$' -seed $seed${sample:+ $sample}" | cat - "$work/log" >"$kept"
+		echo "at commit $commit: GOROUTINE_ORDER=$order tools/replayable.sh $1 -count=1 -run '^$2\$' -kvtest.seed $seed${sample:+ $sample}" | cat - "$work/log" >"$kept"
 		echo "FAIL $2, see $kept"
 		failures=$((failures + 1))
 	fi

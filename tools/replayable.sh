@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # "go test" with a Go runtime under which one seed of a simulation gives one history.
 #
-#   tools/replayable.sh ./internal/test/simulation -run TestSimEverything -seed 17
+#   tools/replayable.sh ./internal/test/simulation -run TestSimEverything -kvtest.seed 17
 #
 # A synctest bubble has virtual time, but the runtime still leaves four things to chance: the order of
 # timers of one instant, of the cases of a select and of a map, and when a goroutine is preempted. The

@@ -15,7 +15,7 @@ step_simulation() {
 		build_simulation "$package"
 		"$(binary "$package")" -test.list "^TestSim[A-Z]|^TestStaleAccess\$|$seeded" | sed "s|^|$package |" >>"$work/tests"
 	done
-	echo "+ $(wc -l <"$work/tests") tests, $cores at a time, with -seeds=$SEEDS"
+	echo "+ $(wc -l <"$work/tests") tests, $cores at a time, with -kvtest.seeds=$SEEDS"
 	on_all_cores simulate <"$work/tests" || status=1
 	while read -r package test; do
 		cat "$(binary "$package").$test"
@@ -44,11 +44,11 @@ build_simulation() {
 simulate() {
 	local seeds=
 	case $2 in
-	TestSimCountsTakenOver) seeds=-seeds=$(((SEEDS + 3) / 4)) ;; # Each seed runs six fault storms.
-	TestSimEverything | TestSimService) seeds=-seeds=$((SEEDS * 20)) ;; # TestSimService runs one scenario per seed.
-	TestSimDefaults) seeds=-seeds=$((SEEDS * 30)) ;;
-	TestSimMoves | TestSimCounter | TestSimBallotsThatLose) seeds=-seeds=$((SEEDS * 2)) ;;
-	TestSim*) seeds=-seeds=$SEEDS ;;
+	TestSimCountsTakenOver) seeds=-kvtest.seeds=$(((SEEDS + 3) / 4)) ;; # Each seed runs six fault storms.
+	TestSimEverything | TestSimService) seeds=-kvtest.seeds=$((SEEDS * 20)) ;; # TestSimService runs one scenario per seed.
+	TestSimDefaults) seeds=-kvtest.seeds=$((SEEDS * 30)) ;;
+	TestSimMoves | TestSimCounter | TestSimBallotsThatLose) seeds=-kvtest.seeds=$((SEEDS * 2)) ;;
+	TestSim*) seeds=-kvtest.seeds=$SEEDS ;;
 	esac
 	cd "$1"
 	if ! GOGC=300 "$(binary "$1")" -test.v -test.timeout=40m -test.run="^$2\$" $seeds >"$(binary "$1").$2" 2>&1; then
