@@ -52,7 +52,7 @@
 // A node that may itself be unhealthy waits up to four times longer (Lifeguard; Dadgar, Phillips, Currey 2017).
 // Time during which the node did not run, or by which the clock jumped, does not count towards timeouts.
 //
-// Dead members are remembered until Forget, and contacted occasionally.
+// Dead members are remembered until Restrict removes them, and contacted occasionally.
 //
 // # Bounds
 //

@@ -351,26 +351,6 @@ func TestIslandsMeet(t *testing.T) {
 	})
 }
 
-// A forgotten member stays away, whatever others still tell and however it returns.
-func TestForget(t *testing.T) {
-	w := newWorld(23)
-	w.cluster(10)
-	id := w.nodes[9].self.id
-	for _, n := range w.nodes[:5] {
-		n.Forget(id)
-		n.Forget(n.self.id)
-	}
-	w.run(time.Minute)
-	c := w.config(9)
-	c.Seeds = []string{w.nodes[0].self.addr}
-	w.start(c)
-	w.run(time.Minute)
-	for i, n := range w.nodes[:9] {
-		require.Equal(t, i >= 5, n.findMember([]byte(id)) != nil, n.self.id)
-		require.Equal(t, Alive, n.state(w.nodes[8].self.id))
-	}
-}
-
 // A member that is not allowed stays out, whoever tells of it, until it is allowed again.
 func TestRestrict(t *testing.T) {
 	w := newWorld(23)

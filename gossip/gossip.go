@@ -5,7 +5,6 @@ import (
 	"hash/fnv"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -82,7 +81,6 @@ type Gossip struct {
 	members []*member
 	// countByState holds the number of members in each state.
 	countByState [Dead + 1]int
-	forgotten    map[string]bool
 	// allowed reports whether a node ID may be in the member table. If it is nil, all IDs are allowed.
 	allowed func(id string) bool
 
@@ -126,9 +124,8 @@ func New(c Config) *Gossip {
 	h := fnv.New64a()
 	h.Write([]byte(c.ID))
 	g := &Gossip{
-		config:    c,
-		random:    rand.New(rand.NewPCG(c.Seed, h.Sum64())),
-		forgotten: map[string]bool{},
+		config: c,
+		random: rand.New(rand.NewPCG(c.Seed, h.Sum64())),
 	}
 	g.self = &member{
 		id: c.ID, version: version{incarnation: max(c.Incarnation, 1), heartbeat: 1, state: Alive},
@@ -285,20 +282,8 @@ func (g *Gossip) Greet(now time.Time, addrToPing string) []Message {
 // SetSeeds replaces the addresses used to discover the cluster. It retains the slice.
 func (g *Gossip) SetSeeds(seeds []string) { g.config.Seeds = seeds }
 
-// Forget removes a member permanently. Messages from or about that ID are ignored from then on. The node's own ID
-// cannot be forgotten.
-func (g *Gossip) Forget(id string) {
-	if id == g.self.id {
-		return
-	}
-	g.forgotten[strings.Clone(id)] = true
-	if m := g.findMember([]byte(id)); m != nil {
-		g.removeMember(m)
-	}
-}
-
 // Restrict removes the members for which allowed returns false, and ignores updates about them until Restrict is
-// called again. Unlike with Forget, their IDs can be reused.
+// called again.
 func (g *Gossip) Restrict(allowed func(id string) bool) {
 	g.allowed = allowed
 	for _, m := range slices.Clone(g.members) {
@@ -309,7 +294,7 @@ func (g *Gossip) Restrict(allowed func(id string) bool) {
 }
 
 func (g *Gossip) isIgnored(id []byte) bool {
-	return g.forgotten[string(id)] || (g.allowed != nil && !g.allowed(string(id)))
+	return g.allowed != nil && !g.allowed(string(id))
 }
 
 // Members returns all known members, including this node, sorted by ID.
@@ -419,7 +404,7 @@ func (g *Gossip) takeOutgoing() []Message {
 type Metrics struct {
 	MessagesIn, MessagesOut uint64
 	BytesIn, BytesOut       uint64
-	// Rejected counts the messages and entries that were malformed, implausible, or from forgotten members.
+	// Rejected counts the messages and entries that were malformed, implausible, or from members that Restrict excludes.
 	Rejected uint64
 	// Refutations counts how often this node has raised its incarnation to override false gossip about itself, such
 	// as being suspected.

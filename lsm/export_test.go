@@ -274,3 +274,38 @@ func TestIngestZstd(t *testing.T) {
 	c.exactly(t, "", tree)
 	require.NoError(t, tree.Close())
 }
+
+// ReadMemory is like ReadToken, but never touches the disk or blocks. It returns certain == false if a table may
+// hold more data for the key, or if the tree is closed. The record's value is appended to dst, and its key aliases
+// the argument.
+func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certain bool) {
+	l := t.lookups.Get().(*lookup)
+	defer t.lookups.Put(l)
+	v := t.acquireVersion(l.slot)
+	if v == nil {
+		return Record{}, false, false
+	}
+	defer t.releaseVersion(v, l.slot)
+	certain = l.searchMemory(t, v, token, key)
+	r = l.r
+	found = l.found
+	if found {
+		n := len(dst)
+		r.Key = key
+		r.Value = append(dst, r.Value...)[n:]
+	}
+	l.r = Record{}
+	return r, found, certain
+}
+
+// SubmitHere is like Submit, but under SyncEvery and SyncNever it usually applies the batch and calls done before
+// returning. If the log is lagging, it behaves like Submit, which gives back-pressure to callers that wait for
+// done.
+func (t *Tree) SubmitHere(batch []Record, done func(error)) {
+	tried, err := t.TryApply(batch)
+	if tried {
+		done(err)
+	} else {
+		t.Submit(batch, done)
+	}
+}

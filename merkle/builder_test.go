@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
+	"encoding/hex"
 	"fmt"
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -56,9 +56,6 @@ func TestDigests(t *testing.T) {
 				}
 			}
 		}
-		decoded, err := Decode(tree.Append(nil))
-		require.NoError(t, err)
-		require.Equal(t, tree, decoded)
 	})
 }
 
@@ -133,22 +130,7 @@ func TestOrderMatters(t *testing.T) {
 func TestPinned(t *testing.T) {
 	tree := random(1, 100, everything).tree(t, NewShape(0, 1<<64-1, 100))
 	require.Equal(t, "a7aa720acf225ee60f0b263c3441ac70", fmt.Sprintf("%x", tree.Root()))
-	sum := Sum(tree.Append(nil))
-	require.Equal(t, "6da3aab61d353f66efda7b534e229f02", fmt.Sprintf("%x", sum))
-	require.Equal(t, "2ec33b46ad628511", fmt.Sprintf("%x", Salt{1}.Short(sum)))
-}
-
-func TestDecodeDamage(t *testing.T) {
-	data := random(1, 40, everything).tree(t, NewShape(0, 1<<64-1, 40)).Append(nil)
-	for i := range data {
-		bad := slices.Clone(data)
-		bad[i] ^= 1
-		tree, err := Decode(bad)
-		require.ErrorIs(t, err, ErrMalformed, i)
-		require.Nil(t, tree)
-		_, err = Decode(data[:i])
-		require.ErrorIs(t, err, ErrMalformed, i)
-	}
-	_, err := Decode(append(data, 0))
-	require.ErrorIs(t, err, ErrMalformed)
+	known, err := hex.DecodeString("6da3aab61d353f66efda7b534e229f02")
+	require.NoError(t, err)
+	require.Equal(t, "2ec33b46ad628511", fmt.Sprintf("%x", Salt{1}.Short(Digest(known))))
 }

@@ -60,7 +60,7 @@ type subdividedLeaf struct {
 }
 
 // NewDiff starts comparing t with a peer's tree of the same shape. The Reader lists the local records of differing
-// leaves. If it is nil, the comparison ends once those leaves are known; see [Diff.Ranges].
+// leaves. If it is nil, the comparison ends once those leaves are known.
 func NewDiff(t *Tree, peerRoot Digest, salt Salt, read Reader) *Diff {
 	d := &Diff{tree: t, salt: salt, read: read}
 	if t.Root() != peerRoot {
@@ -91,15 +91,6 @@ func (d *Diff) startLevel(level int) {
 
 // Done reports whether all differences have been found.
 func (d *Diff) Done() bool { return len(d.todo) == 0 && len(d.splitLeaves) == 0 }
-
-// Ranges returns the token ranges of the differing leaves, sorted and with adjacent ranges merged. The list is
-// complete once the comparison has reached the leaf level. The slice must not be modified.
-func (d *Diff) Ranges() []Range { return d.ranges }
-
-// Contradicted returns the ranges whose digests differ although their children or records are equal. Either a tree
-// is corrupt, or a Reader is not reading the snapshot that its tree was built from. All real differences are still
-// found. Rebuild both trees and compare again. The slice must not be modified.
-func (d *Diff) Contradicted() (inconsistentRanges []Range) { return d.contradicted }
 
 // Request appends the next request, at most [MaxRequestBytes] long, to dst. It appends nothing if the comparison is
 // done. Until Step is called, it produces the same request each time.

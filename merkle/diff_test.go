@@ -212,12 +212,6 @@ func TestContradictions(t *testing.T) {
 						require.NotEmpty(t, c.contradicted, "node %d", i)
 					}
 				}
-				_, err := Decode(trees[side].Append(nil))
-				if leaf := i >= nodesAbove(int(s.Depth)); leaf || i == 0 {
-					require.ErrorIs(t, err, ErrMalformed)
-				} else {
-					require.NoError(t, err, "inner nodes are hashed anew")
-				}
 			}
 		}
 	}

@@ -60,8 +60,7 @@
 // # Snapshots
 //
 // A tree describes one snapshot. The [Reader] that lists leaves must read the same
-// snapshot, or the comparison reports false differences and misses real ones. Parents
-// that differ although their children are equal are reported ([Diff.Contradicted]).
+// snapshot, or the comparison reports false differences and misses real ones.
 //
 // The package transfers no records and does not update trees in place. It trusts a peer
 // to answer truthfully, but validates and bounds every message ([MaxRequestBytes],

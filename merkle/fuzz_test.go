@@ -6,22 +6,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// FuzzDecode: what decodes is a tree with the same encoding.
-func FuzzDecode(f *testing.F) {
-	for _, n := range []uint64{0, 1, 4, 5, 40} {
-		f.Add(random(1, n, everything).tree(f, NewShape(0, 1<<64-1, n)).Append(nil))
-	}
-	f.Fuzz(func(t *testing.T, data []byte) {
-		tree, err := Decode(data)
-		if err != nil {
-			require.ErrorIs(t, err, ErrMalformed)
-			return
-		}
-		require.Equal(t, data, tree.Append(nil))
-		require.True(t, tree.Shape().isValid())
-	})
-}
-
 // FuzzAnswer: any request is refused or gets a bounded reply.
 func FuzzAnswer(f *testing.F) {
 	p := append(random(1, 300, everything)[:150], one(1<<63, 150)...)

@@ -454,7 +454,7 @@ func DecodeExchangeMissing(b []byte) (ExchangeMissing, error) {
 
 // AskSums asks an owner for checksums of its partitions, covering the writes up to the timestamp UpTo. Chunk is the
 // number of partitions per checksum. The reply has the usual header, followed by the 16-byte checksums in order.
-// Releases up to 0.3.0 refuse the request. The encoding is, with sizes in bytes:
+// The encoding is, with sizes in bytes:
 //
 //	kind 1 | to 8 | epoch 8 | stamp 8 | up to 8 | chunk 4 | partitions, a bit each
 type AskSums struct {

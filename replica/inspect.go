@@ -18,9 +18,8 @@ const OpCondition Op = 46
 //
 //	reply head | refuses 1 | length 4 | Incomplete bitmap | Needed bitmap | (UID 8 | hints 4 | partitions 4)*
 //
-// The length is the size of each bitmap, or 0 if both are empty. The key count (Keys) cannot be appended, because
-// older releases reject extra bytes. It is sent in Reply.Dot.Stamp instead, and a Reply.Dot.Actor of 1 shows that
-// it is present.
+// The length is the size of each bitmap, or 0 if both are empty. The key count (Keys) is sent in
+// Reply.Dot.Stamp, and a Reply.Dot.Actor of 1 shows that it is present.
 type ConditionReply struct {
 	Reply
 	// Refuses is set if the member currently rejects writes because its volume is full or its disk is failing or
@@ -33,8 +32,7 @@ type ConditionReply struct {
 	Incomplete, Needed []byte
 	// Kept counts the hints that the member stores for each other member.
 	Kept []Kept
-	// Keys estimates the number of live keys on the member. It is valid only if Counted is set. Versions up to
-	// 0.3.0 do not report it.
+	// Keys estimates the number of live keys on the member. It is valid only if Counted is set.
 	Keys    int64
 	Counted bool
 }

@@ -38,15 +38,14 @@ type Pull struct {
 	Largest uint64
 	// Have lists the records that the requester already has, in token order. See AppendHave.
 	Have []byte
-	// Blocks allows the reply to contain raw SSTable blocks. For compatibility it is encoded as a dummy entry at
-	// the end of the Have list, which older releases ignore.
+	// Blocks allows the reply to contain raw SSTable blocks.
 	Blocks bool
 }
 
 const (
 	pullHeaderSize = 9 * 8
 	haveEntrySize  = 16
-	// Pull.Blocks is encoded as a dummy entry at the end of the Pull.Have list, where older releases ignore it.
+	// Pull.Blocks is encoded as a dummy entry at the end of the Pull.Have list.
 	// blocksToken and blocksFormat are that entry's token and fingerprint.
 	blocksToken  = math.MaxUint64
 	blocksFormat = 1
@@ -146,12 +145,7 @@ func (p *Pulled) AppendBlocksHead(dst []byte) []byte {
 	return appendUint64s(dst, uint64(len(p.Blocks)))
 }
 
-// DecodePulled decodes a page. Keys and values alias encodedPageOfRecords.
-func DecodePulled(encodedPageOfRecords []byte) (Pulled, error) {
-	return DecodePulledInto(nil, encodedPageOfRecords)
-}
-
-// DecodePulledInto is like DecodePulled but reuses the records slice if it is large enough.
+// DecodePulledInto decodes a page. It reuses the records slice if it is large enough. Keys and values alias b.
 func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 	head, b, err := CutReply(b)
 	if err != nil || len(b) < 5*8 || uint64At(b, 4) > uint64(len(b)) {
@@ -201,8 +195,7 @@ type Report struct {
 	Stuck string
 	// Incomplete is a bitmap of the partitions in which the member has lost data.
 	Incomplete []byte
-	// Instance is a JSON description of the member's process, used to choose owners and standbys. Versions up to
-	// 0.3.0 omit it.
+	// Instance is a JSON description of the member's process, used to choose owners and standbys.
 	Instance string
 }
 

@@ -66,25 +66,7 @@ func NewThrottle(rate, burst int64) Throttle {
 	return Throttle{bucket: NewBucket(rate, burst), maxRate: rate, baseline: initialBaselineLatency}
 }
 
-// Began records the start of a client request. It must be followed by a call of Served or Failed.
-func (t *Throttle) Began(requestStart time.Time) {
-	t.adjustRate(requestStart)
-	if t.inFlight == 0 {
-		t.lastProgressAt = requestStart
-	}
-	t.inFlight++
-}
-
-// Served records that a request succeeded, and its latency.
-func (t *Throttle) Served(now time.Time, latency time.Duration) {
-	t.Failed(now)
-	t.lastProgressAt = now
-	t.window.sum += latency
-	t.window.n++
-}
-
-// Observe reports client requests in bulk. A caller that counts requests itself uses it instead of calling Began,
-// Served and Failed for each one.
+// Observe reports client requests in bulk.
 //
 // The arguments served and totalLatency describe the requests that succeeded since the last call. inFlight is the
 // number still running, and lastProgressAt is the time from which a stall is measured.
@@ -98,18 +80,6 @@ func (t *Throttle) Observe(served int, totalLatency time.Duration, inFlight int,
 // Wrote records the number of bytes that clients have written. Background work is always allowed an eighth of the
 // clients' write rate, so that sustained load cannot starve it.
 func (t *Throttle) Wrote(clientBytes int64) { t.window.bytes += clientBytes }
-
-// Failed records that a client request has failed. Its latency is left out of the mean.
-func (t *Throttle) Failed(now time.Time) {
-	t.adjustRate(now)
-	t.inFlight--
-}
-
-// Take reserves n bytes at the current rate and returns how long to wait before using them.
-func (t *Throttle) Take(now time.Time, n int64) (wait time.Duration) {
-	t.adjustRate(now)
-	return t.bucket.Take(now, n)
-}
 
 // Rate returns the current limit for background work, in bytes per second.
 func (t *Throttle) Rate(now time.Time) (bytesPerSecond int64) {
@@ -200,17 +170,6 @@ type Bucket struct {
 
 // NewBucket returns a full bucket. Both rate and burst must be positive.
 func NewBucket(rate, burst int64) Bucket { return Bucket{rate: rate, burst: burst, tokens: burst} }
-
-// Take reserves n bytes and returns how long to wait before using them. Reservations
-// cannot be cancelled, so callers are served in order.
-func (b *Bucket) Take(now time.Time, n int64) (wait time.Duration) {
-	b.refill(now)
-	b.tokens -= n
-	if b.tokens >= 0 {
-		return 0
-	}
-	return time.Duration(-b.tokens) * time.Second / time.Duration(b.rate)
-}
 
 // setRate changes the rate from now on.
 func (b *Bucket) setRate(now time.Time, rate int64) {

@@ -47,9 +47,6 @@ func (h History) Compare(g History) Order { return causalOrder(h.Covers(g), g.Co
 // After reports whether h is a strict superset of g.
 func (h History) After(g History) bool { return h.Compare(g) == After }
 
-// Concurrent reports whether h and g each contain a dot that the other lacks.
-func (h History) Concurrent(g History) bool { return h.Compare(g) == Concurrent }
-
 // Equal reports whether h and g contain the same dots.
 func (h History) Equal(g History) bool {
 	return h.Floor == g.Floor && slices.Equal(h.V, g.V)

@@ -25,6 +25,7 @@ func TestShardsMatchOneThrottle(t *testing.T) {
 		want := replica.NewThrottle(backgroundRate, backgroundBurst)
 		r := run.NewRand(1, "", 0)
 		var running []write
+		var progressAt time.Time
 		for range 5000 {
 			pause := time.Millisecond << r.IntN(4)
 			if r.IntN(100) == 0 {
@@ -42,13 +43,19 @@ func TestShardsMatchOneThrottle(t *testing.T) {
 				w := write{now, []lsm.Record{{Token: r.Uint64(), Value: make([]byte, r.IntN(20_000))}}}
 				running = append(running, w)
 				th.RecordWriteStart(now, w.batch)
-				want.Began(now)
+				want.Rate(now)
+				if len(running) == 1 {
+					progressAt = now
+				}
+				want.Observe(0, 0, len(running), progressAt)
 			case len(running) > 0:
 				i := r.IntN(len(running))
 				w := running[i]
 				running = slices.Delete(running, i, i+1)
 				th.RecordWriteEnd(w.began, w.batch, nil)
-				want.Served(now, now.Sub(w.began))
+				want.Rate(now)
+				progressAt = now
+				want.Observe(1, now.Sub(w.began), len(running), progressAt)
 				want.Wrote(int64(len(w.batch[0].Value)))
 			}
 			require.LessOrEqual(t, int(th.trackedRecords.Load()), len(running))
