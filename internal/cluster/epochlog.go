@@ -68,7 +68,7 @@ func describeEpochChanges(last, next *topology.Epoch) string {
 	}
 	replicas := cmp.Or(next.GoalN, next.Ring.N())
 	noteIf(replicas != cmp.Or(last.GoalN, last.Ring.N()), "the number of replicas becomes %d", replicas)
-	noteIf(next.Format() != last.Format(), "the format is %d", next.Format())
+	noteIf(next.Format() != last.Format(), "the format is now %d, which cannot be undone", next.Format())
 	noteIf(next.Policy != last.Policy, "the policy is %d owners, persistent %t, replace after %v",
 		next.Policy.Owners, next.Policy.Persistent, next.Policy.ReplaceAfter)
 	noteIf(!slices.Equal(next.Holds, last.Holds), "%d joining nodes are on hold", len(next.Holds))

@@ -34,7 +34,7 @@ func diskProblems(r diskhealth.Report, refusesWrites, isReplicated bool) (all []
 // unreadableTableAdvice names the ways out for a node that waits for a table. Only an operator can tell that the errors
 // will not pass.
 func unreadableTableAdvice(t diskhealth.Table, isReplicated bool) error {
-	wayOut := "restore a backup"
+	wayOut := "restore a backup of this node"
 	if isReplicated {
 		wayOut = fmt.Sprintf("start all members, so that they can supply the data. If the table still stays, stop this node, "+
 			"add .damaged to the name of %s, and start the node; writes and deletes that only this file had are then lost", t.Name)

@@ -57,6 +57,28 @@ func loseDataDuringRemoval(w *world) {
 
 var changeRows = []row{
 	{
+		name: "two of three owners crash while a proxy leaves",
+		cause: func(w *world) {
+			w.settings[3].Proxy = true
+			w.form(0, 1, 2, 3)
+			members := probe.Cluster(w.db())
+			before := members.View().Number
+			go w.Node(3).DB().Leave(w.ctx)
+			for members.View().Number == before {
+				time.Sleep(100 * time.Microsecond)
+			}
+			w.Crash(1)
+			w.Crash(2)
+		},
+		says: []string{"too few of the members that stay answer"},
+		remedy: func(w *world) {
+			w.start(1, 2)
+			w.await("the end of the change", func() bool { return w.status(w.Node(0)).Change == nil })
+			w.stop(3)
+		},
+		forAll: true,
+	},
+	{
 		name: "all members with data are gone, and a proxy is left",
 		cause: func(w *world) {
 			w.settings[3].Proxy = true

@@ -16,12 +16,44 @@ var diskRows = []row{
 		name: "tables cannot be read",
 		cause: func(w *world) {
 			w.form(0, 1, 2)
-			w.NoError(probe.Flush(w.Node(2).DB()))
-			w.refuse(2, vfs.OpRead, ".table", syscall.EIO)
-			w.Error(probe.Compact(w.Node(2).DB()))
+			w.failTableReads(2)
 		},
 		says:   []string{"is mounted and sound", "A table cannot be read"},
 		remedy: func(w *world) { w.mendDisk(w.speaker("is mounted and sound")) },
+	},
+	{
+		name: "a table stays unreadable",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.failTableReads(2)
+		},
+		says: []string{"add .damaged to the name of"},
+		remedy: func(w *world) {
+			i := w.speaker("add .damaged to the name of")
+			_, rest, _ := strings.Cut(w.said("add .damaged to the name of"), "add .damaged to the name of ")
+			table, _, _ := strings.Cut(rest, ",")
+			w.stop(i)
+			w.NoError(w.Node(i).Disk().Rename(table, table+".damaged"))
+			w.refuse(i, vfs.OpRead, table, syscall.EIO)
+			w.start(i)
+		},
+	},
+	{
+		name: "a lone node's table stays unreadable",
+		cause: func(w *world) {
+			w.form(0)
+			w.pauseWriting()
+			w.NoError(w.db().Backup(w.ctx, "/backup"))
+			w.copyDir(w.Node(0).Disk(), "/backup", w.Node(5).Disk(), "/backup")
+			w.failTableReads(0)
+		},
+		says: []string{"restore a backup of this node"},
+		remedy: func(w *world) {
+			w.lose(0)
+			w.diskFaults[0].Store(nil)
+			w.copyDir(w.Node(5).Disk(), "/backup", w.Node(0).Disk(), "/node")
+			w.start(0)
+		},
 	},
 	{
 		name: "tables cannot be created",
@@ -56,6 +88,13 @@ var diskRows = []row{
 			w.False(w.lists("files-deleted"))
 		},
 	},
+}
+
+// failTableReads flushes machine i's data to a table, and makes a compaction fail to read it.
+func (w *world) failTableReads(i int) {
+	w.NoError(probe.Flush(w.Node(i).DB()))
+	w.refuse(i, vfs.OpRead, ".table", syscall.EIO)
+	w.Error(probe.Compact(w.Node(i).DB()))
 }
 
 // mendDisk ends the fault of machine i's disk, and waits until its problem has ended without a restart.

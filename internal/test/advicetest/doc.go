@@ -11,7 +11,7 @@
 //	members_test.go    rows: members that are away, lost or out of place
 //	changes_test.go    rows: membership changes that are refused or stall
 //	owners_test.go     rows: clusters with Options.Owners
-//	versions_test.go   rows: nodes of earlier versions, and clusters in their formats
+//	formats_test.go    rows: clusters in the formats of earlier versions
 //	founding_test.go   rows: nodes that find or form no cluster, and settings without effect
 //	votes_test.go      rows: nodes that vanish in the middle of the bootstrap vote
 //	network_test.go    rows: addresses and the DNS

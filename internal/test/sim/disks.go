@@ -1,11 +1,14 @@
 package sim
 
 import (
+	"archive/zip"
 	"errors"
+	"io/fs"
 	"path"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -173,4 +176,30 @@ func (d *ThrottledDisk) enqueue() (untilComplete time.Duration) {
 	wait := max(time.Until(d.mu.busyUntil), 0) + time.Second/time.Duration(d.mu.iops)
 	d.mu.busyUntil = time.Now().Add(wait)
 	return wait
+}
+
+// LoadDisks fills the empty disks of a stopped cluster from a zip file, which has a directory for each node's ID.
+func LoadDisks(c *kvtest.Cluster, name string) {
+	r, err := zip.OpenReader(name)
+	require.NoError(c.T, err)
+	defer r.Close()
+	for _, n := range c.Nodes() {
+		for _, f := range r.File {
+			if name, ok := strings.CutPrefix(f.Name, n.ID()+"/"); ok {
+				content, err := fs.ReadFile(r, f.Name)
+				require.NoError(c.T, err)
+				WriteFile(c.T, n.Disk(), name, content)
+			}
+		}
+	}
+}
+
+// WriteFile creates a file and its directory.
+func WriteFile(t testing.TB, disk vfs.FS, name string, content []byte) {
+	require.NoError(t, disk.MkdirAll(path.Dir(name)))
+	f, err := disk.Create(name)
+	require.NoError(t, err)
+	_, err = f.WriteAt(content, 0)
+	require.NoError(t, err)
+	require.NoError(t, f.Close())
 }

@@ -3,5 +3,5 @@
 // package launch.
 //
 // Tests whose names start with TestSim run in their own CI step, and -short skips them. A plain "go test" skips the
-// long ones and most seeds. With the -seeds flag they all run.
+// long ones and most seeds. With the -kvtest.seeds flag they all run.
 package sim

@@ -8,11 +8,11 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// ShouldRunAllSeeds reports whether simulations should run all their seeds rather than a sample. The flags -seeds and -seed
+// ShouldRunAllSeeds reports whether simulations should run all their seeds rather than a sample. The flags -kvtest.seeds and -kvtest.seed
 // request that, as does KVSTORE_TORTURE=1.
 func ShouldRunAllSeeds() bool { return effort.IsAnyFlagSet("seeds", "seed") || effort.IsTortureRun() }
 
-// RunFewSeeds runs test once per seed. A plain "go test" uses only seed 1. If the flag -seeds or -seed is given,
+// RunFewSeeds runs test once per seed. A plain "go test" uses only seed 1. If the flag -kvtest.seeds or -kvtest.seed is given,
 // with any value, it uses seeds 1 to n. With KVSTORE_TORTURE=1 it uses seeds 1 to 20*n.
 func RunFewSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	switch {

@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -39,7 +40,7 @@ func TestHolesOfAnArchiveAreFoundAndMendedOnce(t *testing.T) {
 			return slices.DeleteFunc(slices.Sorted(maps.Keys(bucket.Objects())), func(name string) bool { return !strings.Contains(name, "-base-") })
 		}
 		time.Sleep(time.Hour) // virtual time starts anew, before the stamps of the fixture
-		loadDisks(c, holesFixture)
+		sim.LoadDisks(c, holesFixture)
 		restartAll(c)
 		differing, err := compare()
 		require.ErrorIs(t, err, kvstore.ErrDataLoss)

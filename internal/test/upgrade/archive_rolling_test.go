@@ -14,8 +14,7 @@ import (
 )
 
 // testArchivedCluster performs a rolling upgrade of an archiving cluster under load. The archive must have no gap,
-// and a restore must contain the writes from before, during and after the upgrade. If the old release cannot
-// archive, the archive starts with the upgrade.
+// and a restore must contain the writes from before, during and after the upgrade.
 func testArchivedCluster(t *testing.T, before, after build) {
 	dir, nodes := t.TempDir(), smallCluster(t, 3)
 	for _, n := range nodes {
@@ -23,9 +22,7 @@ func testArchivedCluster(t *testing.T, before, after build) {
 	}
 	startAll(t, nodes, before)
 	all := []contents{fill(t, nodes[0], "old")}
-	if before.version >= "0.4.0" {
-		awaitArchived(t, dir)
-	}
+	awaitArchived(t, dir)
 
 	finish := load(t, nodes)
 	for _, n := range nodes {

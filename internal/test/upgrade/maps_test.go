@@ -24,14 +24,6 @@ func testMaps(t *testing.T, before, after build) {
 	}
 	nodes := smallCluster(t, 4)
 	startAll(t, nodes, before)
-	if before.version < "0.8.0" {
-		refused := dial(nodes[0], false).Map("refused")
-		for _, err := range []error{refused.Put(ctx, "f", nil), refused.Delete(ctx, "f")} {
-			require.ErrorIs(t, err, kvstore.ErrNotReady)
-			require.ErrorContains(t, err, "cannot put or delete a field of a map")
-			require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
-		}
-	}
 
 	roll(t, nodes, after, nodes[3])
 	viaOld := dial(nodes[0], true)

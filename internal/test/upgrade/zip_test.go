@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/kvtest"
-	"example.com/kvstore/lsm/vfs"
 )
 
 // bucketDir is the directory in a zip file that holds the bucket's objects.
@@ -61,22 +60,6 @@ func saveTree(t testing.TB, w *zip.Writer, n *kvtest.Node, name string) {
 	require.NoError(t, err)
 }
 
-// loadDisks fills the empty disks of a stopped cluster with what saveDisks wrote.
-func loadDisks(c *kvtest.Cluster, name string) {
-	r, err := zip.OpenReader(name)
-	require.NoError(c.T, err)
-	defer r.Close()
-	for _, n := range c.Nodes() {
-		for _, f := range r.File {
-			if name, ok := strings.CutPrefix(f.Name, n.ID()+"/"); ok {
-				content, err := fs.ReadFile(r, f.Name)
-				require.NoError(c.T, err)
-				writeFile(c.T, n.Disk(), name, content)
-			}
-		}
-	}
-}
-
 // loadBucket returns a bucket with the objects that saveDisks wrote.
 func loadBucket(t *testing.T, name string) *kvtest.Bucket {
 	r, err := zip.OpenReader(name)
@@ -91,13 +74,4 @@ func loadBucket(t *testing.T, name string) *kvtest.Bucket {
 		}
 	}
 	return bucket
-}
-
-func writeFile(t testing.TB, disk vfs.FS, name string, content []byte) {
-	require.NoError(t, disk.MkdirAll(path.Dir(name)))
-	f, err := disk.Create(name)
-	require.NoError(t, err)
-	_, err = f.WriteAt(content, 0)
-	require.NoError(t, err)
-	require.NoError(t, f.Close())
 }

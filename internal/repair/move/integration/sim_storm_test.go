@@ -30,7 +30,7 @@ import (
 // while storms rage and clients of all kinds are at work. Every change ends, no promise is broken,
 // and in the end just the owners of each key have it.
 //
-//	go test -tags=system ./internal/repair/move/integration -run TestSimMoves -seeds 300
+//	go test -tags=system ./internal/repair/move/integration -run TestSimMoves -kvtest.seeds 300
 func TestSimMoves(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	done := map[string]int{}

@@ -24,6 +24,7 @@ type config struct {
 	Seeds           []string
 	Memory          int64
 	Partitions      int
+	Proxy           bool
 	// Archive and RestoreFrom are directories. A version without archives ignores them.
 	Archive, RestoreFrom string
 }
@@ -74,7 +75,7 @@ func main() {
 func serve(c config) error {
 	o := &kvstore.Options{
 		NodeID: c.ID, Cluster: "upgrade", Listen: c.Listen, Seeds: c.Seeds, MemoryBytes: c.Memory, Partitions: c.Partitions,
-		GossipInterval: 200 * time.Millisecond, SuspectAfter: time.Second, MaxRequest: 5 * time.Second,
+		GossipInterval: 200 * time.Millisecond, SuspectAfter: time.Second, MaxRequest: 5 * time.Second, Proxy: c.Proxy,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	}
 	laterOptions(c, o)
