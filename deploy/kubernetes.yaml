@@ -87,7 +87,7 @@ spec:
             - {name: KVSTORE_REJOIN, value: "true"}
             # Requests still arrive for a moment after a pod was taken out of the service.
             - {name: KVSTORE_DRAIN, value: 5s}
-            # Refuse excess calls, so that an overloaded CPU still serves the rest. Version 0.9.0 does not know this.
+            # Refuse excess calls, so that an overloaded CPU still serves the rest.
             # - {name: KVSTORE_MAX_CALLS, value: "1024"}
             - {name: KVSTORE_LISTEN, value: ":7470"}
             - {name: KVSTORE_HTTP, value: ":7480"}

@@ -34,7 +34,7 @@ grants: /etc/kvstore/grants.yaml
 # Caches and buffers take a quarter of the memory, but no more than 1GiB unless this says so.
 #memory-bytes: 4GiB
 
-# Refuse excess calls, so that an overloaded CPU still serves the rest. Version 0.9.0 does not start with this key.
+# Refuse excess calls, so that an overloaded CPU still serves the rest.
 #max-calls: 1024
 
 # Behind a load balancer: on SIGTERM, fail /readyz but go on serving until it has noticed.

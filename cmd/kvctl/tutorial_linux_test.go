@@ -152,9 +152,7 @@ func runSteps(t *testing.T, steps []step) {
 	for _, s := range steps {
 		fmt.Fprintf(&script, "%sprintf '%s'\n", s.commands, separator)
 	}
-	// Go builds the clone under any version. Under the one that kvctl requires, the build cache has it already.
-	commands := regexp.MustCompile(`@v[\d.]+`).ReplaceAllString(script.String(), "@v0.0.0")
-	outputs := strings.Split(runShell(t, commands), separator)
+	outputs := strings.Split(runShell(t, script.String()), separator)
 	require.Len(t, outputs, len(steps)+1)
 	for i, s := range steps {
 		want := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(s.output)), `\.\.\.`, ".*")
