@@ -36,8 +36,7 @@ const (
 //	NOTE
 //
 // TOKEN is 0 in the write that takes the lock, because the fencing token is derived from that write's version.
-// Without a note, the value ends before the line break. Versions up to 0.5.0 compare only the start of a value, so
-// they ignore the note.
+// Without a note, the value ends before the line break.
 type lockKey struct {
 	kv          kvstore.KV
 	name        string

@@ -12,7 +12,6 @@ import (
 //
 // Waiters that do not fit in a lock's front queue wait in overflow queues (segments). The front
 // queue is then kept even when empty, as a marker that tells new callers to line up behind the remaining waiters.
-// Versions up to 0.6.0 ignore the marker.
 func isEmptyQueueMarker(it kvstore.Item) bool {
 	return isQueue(it) && !bytes.Contains(it.Value, newline)
 }

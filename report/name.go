@@ -24,7 +24,7 @@ const (
 	Hidden = "hidden"
 )
 
-// A Name identifies a key, a group or the prefix of a scan. Version 0.7.0 leaves it zero for a scan outside a group.
+// A Name identifies a key, a group or the prefix of a scan.
 type Name struct {
 	Kind  string `json:"kind"`
 	Group Text   `json:"group,omitempty"`

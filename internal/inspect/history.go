@@ -16,7 +16,6 @@ import (
 
 // closingServicePrefix, followed by a member's ID, is the name of a service that the member looks up to say that it is
 // closing. The transport's own notice is forgotten at the next connection, so a quick restart would look like a crash.
-// Versions up to 0.8.0 reply that they have no such service.
 const closingServicePrefix = "kvstore/closing/"
 
 // A history remembers what this node has seen of the members. It is not saved, so a deploy that kills every instance

@@ -10,7 +10,7 @@ import (
 )
 
 // ReadinessRequest is sent in the key field of a status request to ask only for the missed writes that make a member
-// unhealthy. Versions up to 0.8.0 also report partitions to stream, and writes that their whole data centre has missed.
+// unhealthy.
 const ReadinessRequest = "*"
 
 // MissedWrites describes which owners in this node's data centre have missed writes. Other data centres are ignored,

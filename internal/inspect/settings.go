@@ -13,8 +13,7 @@ import (
 )
 
 // settingsService is the service name under which a member publishes its settings. This reuses the lookup of
-// service addresses, with the settings as JSON in place of an address. Versions up to 0.5.0 reply that they have no
-// such service.
+// service addresses, with the settings as JSON in place of an address.
 const settingsService = "kvstore/settings"
 
 // Settings holds, by name, the settings that must match on all members. A setting has two values during a rotation,

@@ -8,7 +8,7 @@ import (
 	"example.com/kvstore/internal/base/condition"
 )
 
-// stallReportName is the name of the problem that a stall report explains. Version 0.8.0 lists the report under it.
+// stallReportName is the name of the problem that a stall report explains.
 const stallReportName = "no-writes"
 
 // stallReports returns a report if this node counts as refusing writes only because its disk is slow. The status

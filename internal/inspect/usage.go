@@ -55,7 +55,7 @@ func (in *Inspector) MeasureKeyUsage(ctx context.Context, reader activity.Allowe
 
 // collectCounts collects the members' counts for q, and stores the result in s.part.
 func (s *usageCollector) collectCounts(q usage.Query) {
-	// Probe all members first, to avoid assigning work to those that hang, run an older version or lack data.
+	// Probe all members first, to avoid assigning work to those that hang or lack data.
 	probes := s.askAllMembers(kindUsage, statusTimeout)
 	s.members, _, _ = s.in.PollMemberStatuses(s.ctx, s.view)
 	for _, await := range probes {

@@ -217,7 +217,7 @@ func TestRestoreRefusals(t *testing.T) {
 }
 
 // TestRestoreInterrupted: after a power cut or a failure the directory has everything, or
-// does not open with data and takes another Restore. With -seeds every step is tried.
+// does not open with data and takes another Restore. With -kvtest.seeds every step is tried.
 func TestRestoreInterrupted(t *testing.T) {
 	effort.SkipUnlessSystemRun(t)
 	withShelf(t, &kvtest.Options{Nodes: 1, Stall: 5 * time.Minute}, func(c *kvtest.Cluster, s *shelf) {

@@ -103,17 +103,13 @@ const maxGroupRows = 10
 
 // splitOffLargestGroups moves the largest groups out of the row of the empty prefix, into rows of their own.
 func splitOffLargestGroups(rows []report.PrefixSize, largestFirst []report.NamedSize) []report.PrefixSize {
-	indexOf := func(prefix report.Text) int {
-		return slices.IndexFunc(rows, func(p report.PrefixSize) bool { return p.Prefix == prefix })
-	}
-	rest := indexOf("")
+	rest := slices.IndexFunc(rows, func(p report.PrefixSize) bool { return p.Prefix == "" })
 	if rest < 0 {
 		return rows
 	}
 	limit := len(rows) + maxGroupRows
 	for _, g := range largestFirst {
-		// A group already has a row if a member of version 0.8.0 has counted it.
-		if len(rows) == limit || g.Truncated || strings.ContainsAny(string(g.Group), "/:") || indexOf(g.Group) >= 0 {
+		if len(rows) == limit || g.Truncated || strings.ContainsAny(string(g.Group), "/:") {
 			continue
 		}
 		if g.Bytes >= rows[rest].Bytes {

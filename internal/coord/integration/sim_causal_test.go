@@ -60,7 +60,7 @@ func causalStorm(t *testing.T, seed uint64, d time.Duration, set func(*kvstore.O
 // all nodes while a storm rages. No acknowledged value is lost unless somebody who
 // had seen it wrote, none that was replaced is back, and reads go forward.
 //
-//	go test -tags=system ./internal/coord/integration -run TestSimCausalMixed -seeds 1000
+//	go test -tags=system ./internal/coord/integration -run TestSimCausalMixed -kvtest.seeds 1000
 func TestSimCausalMixed(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	sim.ManySeeds(t, 16, func(t *testing.T, seed uint64) {

@@ -64,7 +64,7 @@ func counterStorm(t *testing.T, seed uint64, ids bool) (wrong int64) {
 // TestSimCounter: what all nodes count adds up exactly, through partitions, crashes,
 // loss and duplicates, each request again until it succeeds.
 //
-//	go test -tags=system ./internal/coord/integration -run TestSimCounter -seeds 1000
+//	go test -tags=system ./internal/coord/integration -run TestSimCounter -kvtest.seeds 1000
 func TestSimCounter(t *testing.T) {
 	sim.ManySeeds(t, 12, func(t *testing.T, seed uint64) {
 		require.Zero(t, counterStorm(t, seed, true))
@@ -142,7 +142,7 @@ type setCall struct {
 // TestSimRegister: in a storm, a value that was put after all others were is the only
 // one, and one is gone that somebody put after it.
 //
-//	go test -tags=system ./internal/coord/integration -run TestSimRegister -seeds 1000
+//	go test -tags=system ./internal/coord/integration -run TestSimRegister -kvtest.seeds 1000
 func TestSimRegister(t *testing.T) {
 	const registers = 4
 	last, gone, runs := 0, 0, 0
@@ -362,7 +362,7 @@ func TestSimRestartsLeaveNothing(t *testing.T) {
 // former lives have counted; all hold the same then, and hardly more than at first. Some
 // clients are content with the owners in their data centre, where another owner counts.
 //
-//	go test -tags=system ./internal/coord/integration -run TestSimCountsTakenOver -seeds 1000
+//	go test -tags=system ./internal/coord/integration -run TestSimCountsTakenOver -kvtest.seeds 1000
 func TestSimCountsTakenOver(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	sim.ManySeeds(t, 6, func(t *testing.T, seed uint64) {

@@ -14,8 +14,7 @@ import (
 )
 
 // OpReadManyDots is like replica.OpReadMany, but the reply includes values only for causal records. For all other
-// records, the dots (write IDs) are enough to compare the owners' copies. Versions up to 0.6.0 have no handler for
-// this operation.
+// records, the dots (write IDs) are enough to compare the owners' copies.
 const OpReadManyDots replica.Op = 38
 
 // maxLargeValueBytes limits the total size of the large values in one multi-key reply. A value is large if it

@@ -15,7 +15,7 @@ import (
 // of such a record can cover values that it does not show, so a scan must read the key again.
 //
 // Each key maps to one of 63 bits. Unless they are all clear, they replace the actor of the page's horizon, which is
-// otherwise 0 or math.MaxUint64. Older nodes use only the horizon's timestamp.
+// otherwise 0 or math.MaxUint64.
 type ContestedKeys uint64
 
 func contestedKeyBit(key []byte) ContestedKeys { return 1 << (lsm.Token(key) % 63) }

@@ -8,9 +8,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// OpScanKeys is a scan with PageOptions, which truncate the values or shorten the page. Versions up to 0.5.0 have
-// no handler for it. The request begins with one byte for PageOptions.Detail and the flags, and one byte for
-// PageOptions.Step:
+// OpScanKeys is a scan with PageOptions, which truncate the values or shorten the page. The request begins
+// with one byte for PageOptions.Detail and the flags, and one byte for PageOptions.Step:
 //
 //	detail 1 | step 1 | replica.ScanRequest
 const OpScanKeys replica.Op = 37
@@ -20,12 +19,11 @@ type PageOptions struct {
 	Detail ValueTruncationMode
 	// Step is the backoff level after earlier pages have timed out. Each level halves the page size.
 	Step pace.BackoffLevel
-	// Short requests a page of only about 100 live values (shortPageValues). Nodes up to version 0.6.0 refuse such
-	// a request.
+	// Short requests a page of only about 100 live values (shortPageValues).
 	Short bool
 	// OmitValues leaves out the values of non-causal records, because another owner sends those values. The dots
 	// (write IDs) are enough to compare the copies. Omitted values still count towards the page's size, so that
-	// both owners' pages end at the same key. Nodes up to version 0.6.0 refuse such a request.
+	// both owners' pages end at the same key.
 	OmitValues bool
 }
 

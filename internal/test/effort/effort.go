@@ -27,7 +27,7 @@ func ChooseByLevel[T any](plain, thorough, torture T) T {
 	return plain
 }
 
-// SkipInQuickRun skips the test in a plain "go test", unless -run, -seed or -seeds is given. Use it for tests that take more
+// SkipInQuickRun skips the test in a plain "go test", unless -run, -kvtest.seed or -kvtest.seeds is given. Use it for tests that take more
 // than half a second even in their smallest form.
 func SkipInQuickRun(t testing.TB) {
 	t.Helper()

@@ -87,8 +87,8 @@ type world struct {
 	links       [3]atomic.Pointer[linkFault]
 }
 
-// Run runs the cell as a subtest. A failure prints the command that replays it. The flags -seed and -seeds apply only
-// if -run selects cells, because CI passes -seeds to every simulation.
+// Run runs the cell as a subtest. A failure prints the command that replays it. The flags -kvtest.seed and -kvtest.seeds apply only
+// if -run selects cells, because CI passes -kvtest.seeds to every simulation.
 func (c Cell) Run(t *testing.T) {
 	t.Run(c.String(), func(t *testing.T) {
 		if selectsCells() && effort.IsAnyFlagSet("seed", "seeds") {

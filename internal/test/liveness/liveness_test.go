@@ -27,7 +27,7 @@ var sample = []string{
 // TestSimLiveness runs the whole table with KVSTORE_TORTURE=1, or if -run selects subtests. Otherwise it runs a sample.
 //
 //	go test -tags=system -timeout 1h ./internal/test/liveness -run 'TestSimLiveness$/.'
-//	go test -tags=system ./internal/test/liveness -run 'TestSimLiveness$/hung_disk/one' -seeds 3
+//	go test -tags=system ./internal/test/liveness -run 'TestSimLiveness$/hung_disk/one' -kvtest.seeds 3
 func TestSimLiveness(t *testing.T) {
 	runsAll := effort.IsTortureRun() || selectsCells()
 	for _, cell := range AllCells() {

@@ -22,7 +22,7 @@ import (
 // the history must be one that the promises allow, and all owners come to hold the same
 // without being asked (I3).
 //
-//	go test -tags=system ./internal/test/nodetest -run TestSimMixed -seeds 1000
+//	go test -tags=system ./internal/test/nodetest -run TestSimMixed -kvtest.seeds 1000
 func TestSimMixed(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const storms, storm, quiet = 2, 8 * time.Second, 75 * time.Second

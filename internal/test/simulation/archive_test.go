@@ -24,7 +24,7 @@ import (
 // TestSimArchive is TestSimEverything and TestSimPlatform with an archive in every world, and more of the faults
 // that it has to make up for. Most worlds also import data while the bucket is in trouble.
 //
-//	go test -tags=system ./internal/test/simulation -run TestSimArchive -v -seeds 500
+//	go test -tags=system ./internal/test/simulation -run TestSimArchive -v -kvtest.seeds 500
 func TestSimArchive(t *testing.T) {
 	if testing.Short() {
 		t.Skip("a simulation")

@@ -28,7 +28,7 @@ var nodeLogs = flag.Bool("logs", false, "print the logs of the nodes of TestSimM
 // TestSimMachines runs default options on machines that are full or slow, but not broken. Calls must be served as
 // far as the machines allow, every job must end, and service must return after an overload.
 //
-//	tools/replayable.sh ./internal/test/simulation -run TestSimMachines -v -seeds 500
+//	tools/replayable.sh ./internal/test/simulation -run TestSimMachines -v -kvtest.seeds 500
 func TestSimMachines(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	done := map[string]int{}

@@ -26,7 +26,7 @@ import (
 // TestSimEverything keeps the manual's promises in whatever world a seed draws. Under
 // KVSTORE_TORTURE=1 its 20 seeds become 2,000.
 //
-//	go test -tags=system ./internal/test/simulation -run TestSimEverything -seeds 2000
+//	go test -tags=system ./internal/test/simulation -run TestSimEverything -kvtest.seeds 2000
 func TestSimEverything(t *testing.T) {
 	done := map[string]int{}
 	kvtest.Seeds(t, effort.ChooseByLevel(10, 20, 20), func(t *testing.T, seed uint64) {
