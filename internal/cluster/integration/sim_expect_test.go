@@ -6,7 +6,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"net"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -130,18 +130,16 @@ func TestSimExpectLostDisks(t *testing.T) {
 func TestExpect(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	t.Parallel() // it waits
-	var seeds []string
-	var ports []net.Listener
+	var seeds, addrs []string
 	for _, host := range []string{"127.0.0.1", "localhost", "dns://127.0.0.1"} {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		ports, seeds = append(ports, l), append(seeds, fmt.Sprint(host, ":", l.Addr().(*net.TCPAddr).Port))
+		addr := launch.FreeAddr(t)
+		addrs = append(addrs, addr)
+		seeds = append(seeds, strings.Replace(addr, "127.0.0.1", host, 1))
 	}
 	var all sync.WaitGroup
 	defer all.Wait()
-	for _, l := range ports {
-		require.NoError(t, l.Close())
-		db := launch.Open(t, t.TempDir(), &kvstore.Options{Listen: l.Addr().String(), Seeds: seeds, Expect: 3})
+	for _, addr := range addrs {
+		db := launch.Open(t, t.TempDir(), &kvstore.Options{Listen: addr, Seeds: seeds, Expect: 3})
 		all.Go(func() {
 			within, cancel := context.WithTimeout(ctx, time.Minute)
 			defer cancel()
