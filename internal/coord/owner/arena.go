@@ -32,6 +32,8 @@ type Arena struct {
 	Records []replica.KeyRecord
 	// Answers holds the answers to a multi-key request.
 	Answers []replica.ManyAnswer
+	// Checksum is reused for the checksum of the keys in Records.
+	Checksum store.RangeChecksum
 
 	chunk []byte
 	// small is set if the Arena belongs to smallArenaPool.

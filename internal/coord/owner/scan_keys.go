@@ -19,7 +19,7 @@ type PageOptions struct {
 	Detail ValueTruncationMode
 	// Step is the backoff level after earlier pages have timed out. Each level halves the page size.
 	Step pace.BackoffLevel
-	// Short requests a page of only about 100 live values (shortPageValues).
+	// Short requests a page of only about 100 live values (ShortPageValues).
 	Short bool
 	// OmitValues leaves out the values of non-causal records, because another owner sends those values. The dots
 	// (write IDs) are enough to compare the copies. Omitted values still count towards the page's size, so that

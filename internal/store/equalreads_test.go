@@ -1,0 +1,136 @@
+package store
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+var tokenOfK = lsm.Token([]byte("k"))
+
+func coveringK() *RangeChecksum {
+	c := new(RangeChecksum)
+	c.Cover(tokenOfK, tokenOfK)
+	return c
+}
+
+// openOwner returns an owner that has the key "k" and a known checksum.
+func openOwner(t *testing.T) *Store {
+	s := open(t)
+	enter(t, s, "abc")
+	require.NoError(t, s.ApplyWriteAndWait(writeOf(100, "k")))
+	return s
+}
+
+func advanceHorizon(t *testing.T, s *Store, stamp uint64) {
+	_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, stamp)
+	require.NoError(t, err)
+	require.NoError(t, s.Horizons.AdvanceHorizon(s.Place().Owned, stamp, s.EpochAndLossCount(s.Place().Number), nil))
+}
+
+func TestOwnerConfirmsOnlyWhatAReadWouldFind(t *testing.T) {
+	for name, c := range map[string]struct {
+		// both runs at the coordinator and the owner, and owner then runs at the owner alone.
+		both, owner func(*testing.T, *Store)
+		confirms    bool
+	}{
+		"the same writes":  {confirms: true},
+		"the same horizon": {both: func(t *testing.T, s *Store) { advanceHorizon(t, s, 200) }, confirms: true},
+		"a write to another partition": {confirms: true, owner: func(t *testing.T, s *Store) {
+			require.NoError(t, s.ApplyWriteAndWait(writeOf(300, "other")))
+		}},
+		"a newer write": {owner: func(t *testing.T, s *Store) { require.NoError(t, s.ApplyWriteAndWait(writeOf(300, "k"))) }},
+		"a newer write below a newer horizon": {
+			both: func(t *testing.T, s *Store) { advanceHorizon(t, s, 200) },
+			owner: func(t *testing.T, s *Store) {
+				require.NoError(t, s.ApplyWriteAndWait(writeOf(300, "k")))
+				advanceHorizon(t, s, 400)
+			}},
+		"a promise": {owner: func(_ *testing.T, s *Store) {
+			s.Ballots.Prepare(run.Now(), &paxos.Prepare{Key: "k", Token: tokenOfK, Ballot: 300, Decided: func(replica.Status, uint64) {}})
+		}},
+		"a range promise": {owner: func(_ *testing.T, s *Store) { s.Ballots.RaiseRangePromise(tokenOfK, tokenOfK, 300) }},
+		"a range promise below the horizon": {confirms: true,
+			both:  func(t *testing.T, s *Store) { advanceHorizon(t, s, 400) },
+			owner: func(_ *testing.T, s *Store) { s.Ballots.RaiseRangePromise(tokenOfK, tokenOfK, 300) }},
+		"a recent restart": {owner: func(_ *testing.T, s *Store) { s.Watermark.recordRestart(-time.Hour, 0) }},
+		"a loss":           {owner: func(_ *testing.T, s *Store) { s.Damage.signalLoss() }},
+		"damage":           {owner: func(t *testing.T, s *Store) { require.NoError(t, s.tree.Doubt(tokenOfK, tokenOfK, false)) }},
+		"a new epoch":      {owner: func(t *testing.T, s *Store) { enter(t, s, "abc", "abc") }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			coordinator, owner := openOwner(t), openOwner(t)
+			if c.both != nil {
+				c.both(t, coordinator)
+				c.both(t, owner)
+			}
+			if c.owner != nil {
+				c.owner(t, owner)
+			}
+			offer := coveringK()
+			require.True(t, coordinator.Sums.Take(offer))
+			require.Equal(t, c.confirms, owner.Sums.Confirms(coveringK(), offer.Sum))
+		})
+	}
+}
+
+func TestChecksumThatOmitsRecordsIsNotOffered(t *testing.T) {
+	s := openOwner(t)
+	enter(t, s, "abc", "abc")
+	require.False(t, s.Sums.Take(coveringK()))
+	advanceHorizon(t, s, 200)
+	require.True(t, s.Sums.Take(coveringK()))
+}
+
+// A group commit makes all its records visible before it completes the first write.
+func TestNoChecksumWhileAWriteIsInFlight(t *testing.T) {
+	s := openOwner(t)
+	logIsHeld, release, finished := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	holder := writeOf(200, "other")
+	holder.Done = func(error) {
+		close(logIsHeld)
+		<-release
+	}
+	require.Equal(t, Handled, s.ApplyWrite(holder))
+	<-logIsHeld
+
+	var isVisible, taken bool
+	first, second := writeOf(300, "other"), writeOf(300, "k")
+	first.Done = func(error) {
+		s.VisitRecordIfInMemory([]byte("k"), func(c LocalRecord) { isVisible = c.Dot.Stamp == 300 })
+		taken = s.Sums.Take(coveringK())
+	}
+	second.Done = func(error) { close(finished) }
+	require.Equal(t, Handled, s.ApplyWrite(first))
+	require.Equal(t, Handled, s.ApplyWrite(second))
+	close(release)
+	<-finished
+	require.True(t, isVisible)
+	require.False(t, taken)
+	require.True(t, s.Sums.Take(coveringK()))
+}
+
+func TestWriteOvertakesChecksum(t *testing.T) {
+	s := openOwner(t)
+	c := coveringK()
+	require.True(t, s.Sums.Take(c))
+	require.NoError(t, s.ApplyWriteAndWait(writeOf(200, "other")))
+	require.True(t, s.Sums.IsCurrent(c, 0))
+	require.NoError(t, s.ApplyWriteAndWait(writeOf(200, "k")))
+	require.False(t, s.Sums.IsCurrent(c, 0))
+}
+
+func TestReadsDoNotTakeTheLogsMutex(t *testing.T) {
+	s := openOwner(t)
+	s.Sums.mu.Lock()
+	defer s.Sums.mu.Unlock()
+	offer := coveringK()
+	require.True(t, s.Sums.Take(offer))
+	require.True(t, s.Sums.Confirms(coveringK(), offer.Sum))
+}
