@@ -212,7 +212,11 @@ func FuzzHello(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !bytes.Equal(again[helloHeader:], raw[helloHeader:min(len(raw), len(again))]) {
+		if len(raw) < len(again) {
+			// The hello ends before the release's number, like that of 0.9.0.
+			again = again[:len(again)-4]
+		}
+		if !bytes.Equal(again[helloHeader:], raw[helloHeader:len(again)]) {
 			t.Fatalf("%x became %x", raw, again)
 		}
 	})

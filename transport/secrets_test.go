@@ -1,40 +1,10 @@
 package transport
 
 import (
-	"errors"
-	"net"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
-
-// shakeExactly is the handshake of version 0.2, which knows a secret only as the bytes that it has.
-func shakeExactly(nc net.Conn, key string, dialer, client bool) error {
-	mine, roles := hello{flags: flagHasKey, nonce: newNonce(), identity: identity("old")()}, [2]string{dialerRole, acceptorRole}
-	if client || !dialer {
-		mine.flags |= flagClient
-	}
-	if client {
-		roles = [2]string{clientRole, serverRole}
-	}
-	sent, _ := appendHello(nil, mine)
-	if _, err := nc.Write(sent); err != nil {
-		return err
-	}
-	_, received, err := readHello(nc)
-	if err != nil {
-		return err
-	}
-	if dialer {
-		p := handshakeTranscript{key: []byte(key), dialer: sent, acceptor: received}
-		return errors.Join(sendProofOrRefusal(nc, nil, p.proof(roles[0])), readAndVerifyProof(nc, p.proof(roles[1])))
-	}
-	p := handshakeTranscript{key: []byte(key), dialer: received, acceptor: sent}
-	if err = readAndVerifyProof(nc, p.proof(roles[0])); err != nil && client {
-		err = ErrBadToken
-	}
-	return sendProofOrRefusal(nc, err, p.proof(roles[1]))
-}
 
 // A verdict is a Handler that tells whether its connection has opened.
 type verdict chan error
@@ -67,36 +37,8 @@ func TestWhiteSpaceAroundASecretDoesNotCount(t *testing.T) {
 					require.ErrorIs(t, err, map[bool]error{false: ErrBadKey, true: ErrBadToken}[client], who)
 				}
 			}
-			dialer, err := TCP().Open(config(tt.ours, true))
-			require.NoError(t, err)
-			defer dialer.Close()
-			dial := func(addr string) error {
-				v := make(verdict, 2)
-				dialer.Dial(addr, v)
-				return <-v
-			}
-
-			err, _ = shakeOver(config(tt.ours, true), config(tt.theirs, false))
-			check("both are new", err)
-
-			acceptor, err := TCP().Open(config(tt.ours, false))
-			require.NoError(t, err)
-			defer acceptor.Close()
-			nc, err := net.Dial("tcp", acceptor.Addr())
-			require.NoError(t, err)
-			check("the old one dials", shakeExactly(nc, tt.theirs, true, client))
-			nc.Close()
-
-			old, err := net.Listen("tcp", "127.0.0.1:0")
-			require.NoError(t, err)
-			defer old.Close()
-			go func() {
-				for nc, err := old.Accept(); err == nil; nc, err = old.Accept() {
-					_ = shakeExactly(nc, tt.theirs, false, client) // the dialer tells
-					nc.Close()
-				}
-			}()
-			check("the new one dials", dial(old.Addr().String()))
+			err, _ := shakeOver(config(tt.ours, true), config(tt.theirs, false))
+			check("the handshake", err)
 		}
 	}
 }

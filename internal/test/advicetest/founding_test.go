@@ -3,6 +3,7 @@
 package advicetest
 
 import (
+	"fmt"
 	"os"
 	"time"
 
@@ -17,15 +18,13 @@ func startWithoutFounder(w *world) {
 // startFoundersThatRanAlone lets three nodes take writes alone, and then gives them each other as seeds.
 func startFoundersThatRanAlone(w *world) {
 	for i := range 3 {
-		w.start(i)
-		w.writeThrough(i)
-		for range 5 {
-			w.write()
-		}
+		// The ledger's writes would delete keys of the other nodes, which are separate stores.
 		w.pauseWriting()
+		w.start(i)
+		_, err := w.db().Put(w.ctx, fmt.Sprint("of ", i), nil)
+		w.NoError(err)
 		w.stop(i)
 	}
-	w.NotEmpty(w.ledger.entries)
 	w.setAll(func(o *kvstore.Options) { o.Seeds, o.Expect = addresses(0, 1, 2), 3 })
 	w.start(0, 1, 2)
 }
@@ -199,6 +198,7 @@ var foundingRows = []row{
 			}
 			w.startEmpty(0, 1, 2)
 			w.Settle()
+			w.Len(exported, 3)
 			for _, item := range exported {
 				_, err := w.db().Put(w.ctx, item.Key, item.Value)
 				w.NoError(err)
