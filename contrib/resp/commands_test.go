@@ -45,6 +45,15 @@ func TestRefusalsChangeNothing(t *testing.T) {
 	require.Contains(t, w.do(`"a\r\n+OK\x1b"`), `unknown command "A\r\n+OK\x1b"`)
 }
 
+func TestOneNameOfAnotherType(t *testing.T) {
+	w := dial(t, single(t, nil).Addr())
+	w.pipe("SADD s a", "HSET h f 1")
+	for _, line := range []string{"HGET s other", "HEXISTS s other", "HSTRLEN s other", "SISMEMBER h other"} {
+		require.Contains(t, w.do(line), "WRONGTYPE", line)
+	}
+	require.Equal(t, []string{"$1", "nil", ":1", ":0"}, w.pipe("HGET h f", "HGET h other", "SISMEMBER s a", "SISMEMBER s other"))
+}
+
 func TestValuesAreThoseOfTheNode(t *testing.T) {
 	s, ctx := single(t, nil), t.Context()
 	w := dial(t, s.Addr())
