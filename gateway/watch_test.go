@@ -207,3 +207,9 @@ func TestWatchesLeaveRoomForCalls(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 404, answer.StatusCode)
 }
+
+func TestWatchBehindMiddlewareThatHidesFlush(t *testing.T) {
+	recorder := httptest.NewRecorder()
+	Handler(open(t, nil), nil).ServeHTTP(struct{ http.ResponseWriter }{recorder}, httptest.NewRequest("GET", "http://localhost/watch?key=k", nil))
+	require.Contains(t, recorder.Body.String(), "give its ResponseWriter an Unwrap method")
+}

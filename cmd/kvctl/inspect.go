@@ -133,6 +133,12 @@ func explainCommand(out *output) *cobra.Command {
 				"hints":   nonNilSlice(s.Hints),
 				"marks":   nonNilSlice(s.Marks),
 			}
+			if !s.Modified.IsZero() {
+				replica["modified"] = s.Modified.UTC()
+			}
+			if !s.Expires.IsZero() {
+				replica["expires"] = s.Expires.UTC()
+			}
 			replicas = append(replicas, replica)
 			if s.Err != nil {
 				replica["error"] = s.Err.Error()

@@ -87,7 +87,8 @@ tests:
       - {series: 'kvstore_read_failures_total{job="db",instance="n1"}', values: 0+20x30}
       - {series: 'kvstore_writes_total{job="db",instance="n1"}', values: 0+1000x30}
       - {series: 'kvstore_write_failures_total{job="db",instance="n1"}', values: 0+20x30}
-      - {series: 'kvstore_calls_refused_total{job="db",instance="n1"}', values: 0+40x30}
+      - {series: 'kvstore_calls_refused_total{job="db",instance="n1"}', values: 0+4x30}
+      - {series: 'kvstore_call_duration_seconds_count{job="db",instance="n1",call="get_many",level="quorum"}', values: 0+10x30}
       - {series: 'kvstore_call_duration_seconds_bucket{job="db",instance="n1",call="put",le="0.25"}', values: 0+900x30}
       - {series: 'kvstore_call_duration_seconds_bucket{job="db",instance="n1",call="put",le="1"}', values: 0+1000x30}
       - {series: 'kvstore_call_duration_seconds_bucket{job="db",instance="n1",call="put",le="+Inf"}', values: 0+1000x30}
@@ -318,7 +319,8 @@ tests:
   - name: a certificate nears its end, and is renewed
     interval: 1m
     input_series:
-      - {series: 'kvstore_certificate_expiry_timestamp_seconds{job="db",instance="n1",use="node"}', values: 1209900x10 9000000x10}
+      - {series: 'kvstore_certificate_expiry_timestamp_seconds{job="db",instance="n1",use="authority"}', values: 1209900x10 9000000x10}
+      - {series: 'kvstore_certificate_expiry_timestamp_seconds{job="db",instance="n1",use="node"}', values: 604800x20}
     promql_expr_test:
       - {eval_time: 4m, expr: 'count(ALERTS{alertname="KvstoreCertificateExpiring",alertstate="firing"})', exp_samples: []}
       - {eval_time: 8m, expr: 'count(ALERTS{alertname="KvstoreCertificateExpiring",alertstate="firing"})', exp_samples: [{value: 1}]}

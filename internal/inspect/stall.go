@@ -4,8 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+	"time"
 
 	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/replica"
 )
 
 // stallReportName is the name of the problem that a stall report explains.
@@ -19,6 +23,27 @@ func (in *Inspector) stallReports() []condition.Condition {
 	}
 	report := condition.NewUnlogged(stallReportName, "the disk of this node hangs or is very slow", StalledDiskAdvice(in.store.Self.ID))
 	return []condition.Condition{report.WithUrgency(condition.Listed)}
+}
+
+// stalledServicePrefix, followed by a member's ID, is the name of a service that the member looks up to say that its disk
+// hangs. It cannot be asked, because the others count it as dead once its gossip has stopped.
+const stalledServicePrefix = "kvstore/stalled/"
+
+// announceStall tells the other members if this node's disk hangs.
+func (in *Inspector) announceStall(v *cluster.View) {
+	if in.stallReports() != nil {
+		in.cluster.AskAll(v, replica.OpService, []byte(stalledServicePrefix+in.store.Self.ID), nil, run.Now().Add(serviceTimeout))
+	}
+}
+
+// explainSilence marks a member that has not replied as stalled, if it has said so at one of its last checks.
+func (in *Inspector) explainSilence(status *MemberStatus, memberID string) {
+	at, ok := in.stallHeardAt.Load(memberID)
+	if ok && status.IsUnresponsive() && run.Since(at.(time.Time)) < 3*statusCheckInterval {
+		status.stalled = true
+		status.Problems = []condition.Condition{{Name: stallReportName, Member: memberID, Source: condition.Relayed,
+			Advice: StalledDiskAdvice(memberID)}}
+	}
 }
 
 // refusalSummary tells a report of a disk error from one of a stall.

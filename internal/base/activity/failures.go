@@ -13,6 +13,7 @@ type FailureWindow struct {
 	CountKeys func() uint64
 
 	failedCalls, failedKeys atomic.Uint64
+	latest                  atomic.Pointer[Failure]
 
 	mu struct {
 		sync.Mutex
@@ -29,8 +30,18 @@ type failureSample struct {
 	totals FailureCounts
 }
 
+// A Failure is the time of a failed call and the sentinel of its error, which names no key.
+type Failure struct {
+	At   time.Time
+	Kind error
+}
+
+// Latest returns the failure that was last passed to Add, which must have been called.
+func (w *FailureWindow) Latest() Failure { return *w.latest.Load() }
+
 // Add counts one call in which the given number of keys failed.
-func (w *FailureWindow) Add(failedKeys int) {
+func (w *FailureWindow) Add(failedKeys int, failure Failure) {
+	w.latest.Store(&failure)
 	w.failedKeys.Add(uint64(failedKeys))
 	w.failedCalls.Add(1)
 }

@@ -18,6 +18,6 @@ func (m *Mover) BriefOutageAdvice(v *cluster.View, health, lasting []MemberHealt
 	if _, _, refused := s.Expel(goneIDs...); refused != nil {
 		return nil // The usual advice offers no recovery.
 	}
-	return s.withLinkOutageWarning(fmt.Errorf("the cluster cannot do without %s: start each, or wait if it is restarting or cut off",
-		strings.Join(goneIDs, ", ")))
+	return s.withLinkOutageWarning(s.withCutOffWarning(fmt.Errorf("the cluster cannot do without %s: "+
+		"check their processes and the network; start each, or wait if it is restarting or cut off", strings.Join(goneIDs, ", "))))
 }

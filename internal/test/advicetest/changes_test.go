@@ -128,9 +128,9 @@ var changeRows = []row{
 	{
 		name:  "an owner loses data that only a removed member has, and that is started",
 		cause: loseDataDuringRemoval,
-		says:  []string{"start each with its own directory"},
+		says:  []string{"start each that is down with its own directory"},
 		remedy: func(w *world) {
-			w.start(w.named("cannot do without %s: start")...)
+			w.start(w.named("cannot do without %s: check")...)
 			w.await("the end of the removal", func() bool { return w.status(w.Node(0)).Change == nil })
 			w.stop(3)
 		},

@@ -7,7 +7,9 @@ import (
 	"syscall"
 	"time"
 
+	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -27,16 +29,70 @@ var diskRows = []row{
 			w.form(0, 1, 2)
 			w.failTableReads(2)
 		},
+		says:   []string{"add .damaged to the name of"},
+		remedy: (*world).setTableAside,
+	},
+	{
+		name: "a table stays unreadable while a lost disk is rebuilt",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.lose(2)
+			time.Sleep(time.Minute)
+			w.failTableReads(1)
+			w.start(2)
+			time.Sleep(10 * time.Minute)
+		},
+		says:   []string{"add .damaged to the name of"},
+		remedy: (*world).setTableAside,
+	},
+	{
+		name: "a table stays unreadable while a dead member is replaced",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.lose(2)
+			time.Sleep(time.Minute)
+			w.failTableReads(1)
+			go w.change(kvstore.Change{Add: newNodes(1, false), Remove: []string{"n2"}})
+			time.Sleep(time.Second)
+			w.start(3)
+			time.Sleep(10 * time.Minute)
+		},
 		says: []string{"add .damaged to the name of"},
 		remedy: func(w *world) {
-			i := w.speaker("add .damaged to the name of")
-			_, rest, _ := strings.Cut(w.said("add .damaged to the name of"), "add .damaged to the name of ")
-			table, _, _ := strings.Cut(rest, ",")
-			w.stop(i)
-			w.NoError(w.Node(i).Disk().Rename(table, table+".damaged"))
-			w.refuse(i, vfs.OpRead, table, syscall.EIO)
-			w.start(i)
+			w.setTableAside()
+			// Node 0 has every write, so the recovery loses none.
+			w.hear("--accept-data-loss")
+			w.obey("--accept-data-loss")
 		},
+	},
+	{
+		name: "a bad sector in the log keeps a member from opening",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.Crash(1)
+			w.refuse(1, vfs.OpRead, ".log", syscall.EIO)
+			w.doesNotOpen(1)
+		},
+		says: []string{"treat it as a lost disk"},
+		remedy: func(w *world) {
+			w.diskFaults[1].Store(nil)
+			w.startEmpty(1)
+		},
+		forAll: true,
+	},
+	{
+		name: "a node joins while a member is over its quota",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.FailDisk(1, kvtest.DiskOverQuota)
+			time.Sleep(30 * time.Second)
+			w.start(3)
+			time.Sleep(2 * time.Minute)
+			w.True(w.lists("no-writes"))
+			w.False(w.lists("member-down"))
+		},
+		says:   []string{"make space on its volume"},
+		remedy: func(w *world) { w.FailDisk(w.culprit("%s takes no writes"), kvtest.DiskHealthy) },
 	},
 	{
 		name: "a lone node's table stays unreadable",
@@ -88,6 +144,18 @@ var diskRows = []row{
 			w.False(w.lists("files-deleted"))
 		},
 	},
+}
+
+// setTableAside renames the table that the advice names, while its node is stopped.
+func (w *world) setTableAside() {
+	const advice = "add .damaged to the name of "
+	i := w.speaker(advice)
+	_, rest, _ := strings.Cut(w.said(advice), advice)
+	table, _, _ := strings.Cut(rest, ",")
+	w.stop(i)
+	w.NoError(w.Node(i).Disk().Rename(table, table+".damaged"))
+	w.refuse(i, vfs.OpRead, table, syscall.EIO)
+	w.start(i)
 }
 
 // failTableReads flushes machine i's data to a table, and makes a compaction fail to read it.

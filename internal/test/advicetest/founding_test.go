@@ -55,6 +55,18 @@ func joinWithOddSettings(odd func(*kvstore.Options)) func(*world) {
 
 var foundingRows = []row{
 	{
+		name: "the seeds list each node in both address families",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) {
+				o.Seeds, o.Expect = append(addresses(0, 1, 2), "dns://[fd00::1]:1", "dns://[fd00::2]:1", "dns://[fd00::3]:1"), 3
+			})
+			w.start(0, 1)
+		},
+		says:   []string{"as many IPv4 as IPv6 addresses"},
+		remedy: func(w *world) { w.start(2) },
+		forAll: true,
+	},
+	{
 		name:  "nobody begins, and one gets Bootstrap",
 		cause: startWithoutFounder,
 		says:  []string{"and only one, with --bootstrap"},
