@@ -3,7 +3,7 @@
 #
 #   docker build -f deploy/Dockerfile -t kvstore .
 
-FROM golang:1.26 AS build
+FROM golang:1.27 AS build
 WORKDIR /src
 COPY . .
 RUN CGO_ENABLED=0 go build -C cmd/kvctl -o "$PWD/bin/kvctl" . && mkdir bin/empty && cp /etc/ssl/certs/ca-certificates.crt bin

@@ -2,7 +2,7 @@
 // library's go.mod stays small: see docs/internals/dependencies.md.
 module example.com/kvstore/tools
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	golang.org/x/exp/cmd/apidiff
@@ -21,6 +21,6 @@ require (
 	github.com/aclements/go-moremath v0.0.0-20210112150236-f10218a38794 // indirect
 	golang.org/x/exp v0.0.0-20261211212107-2c960c75c82f // indirect
 	golang.org/x/exp/typeparams v0.0.0-20231108232855-2478ac86f678 // indirect
-	golang.org/x/perf v0.0.0-20260908200009-22c9c6c9d4da // indirect
+	golang.org/x/perf v0.0.0-20260929162123-406019bb8b68 // indirect
 	honnef.co/go/tools v0.8.2 // indirect
 )

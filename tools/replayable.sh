@@ -121,9 +121,9 @@ make_copies() {
 	change runtime/rand.go 's/^func rand() uint64 {$/& if b := getg().bubble; b != nil { return b.numbers.draw(b.now) };/'
 
 	# Maps have one hash function, and are walked from their start.
-	change runtime/alg.go 's/bootstrapRand()/0x9e3779b97f4a7c15 * uint64(i+1)/'
-	for file in $(cd "$source" && grep -l 'm\.seed)' internal/runtime/maps/*.go | grep -v _test); do
-		change "$file" 's/, \(it\.\)\{0,1\}m\.seed)/, 0)/'
+	change internal/runtime/maps/runtime_alg.go 's/bootstrapRand()/0x9e3779b97f4a7c15 * uint64(i+1)/'
+	for file in $(cd "$source" && grep -l ', m\.seed[,)]' internal/runtime/maps/*.go | grep -v _test); do
+		change "$file" 's/, \(it\.\)\{0,1\}m\.seed\([,)]\)/, 0\2/'
 	done
 	change internal/runtime/maps/table.go 's/Offset = rand()/Offset = 0/'
 

@@ -2,7 +2,7 @@
 #
 #   docker build -f examples/shop/Dockerfile -t your-registry/shop:1 .
 
-FROM golang:1.26 AS build
+FROM golang:1.27 AS build
 WORKDIR /src
 COPY . .
 RUN CGO_ENABLED=0 go build -C examples/shop -o "$PWD/bin/shop" . && mkdir bin/empty

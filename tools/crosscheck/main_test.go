@@ -17,7 +17,7 @@ func TestPlantedErrors(t *testing.T) {
 	} {
 		t.Run(tt.target, func(t *testing.T) {
 			dir := t.TempDir()
-			for name, text := range map[string]string{"go.mod": "module p\ngo 1.26\n", tt.file: "package p\n" + tt.source} {
+			for name, text := range map[string]string{"go.mod": "module p\ngo 1.27\n", tt.file: "package p\n" + tt.source} {
 				if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 					t.Fatal(err)
 				}

@@ -173,7 +173,7 @@ func TestTagsAndSkipsAreNotEdits(t *testing.T) {
 	const tag = "//go:build system || invariants\n\n"
 	const header = "package store\n\nimport \"testing\"\n\n"
 	src := writeSources(t, map[string]string{
-		"after/go.mod":           "module store\n\ngo 1.26\n",
+		"after/go.mod":           "module store\n\ngo 1.27\n",
 		"after/store.go":         "package store\n",
 		"before/slow_test.go":    header + "func TestSlow(t *testing.T) {\n\tt.Log()\n}\n",
 		"after/slow_test.go":     tag + header + "func TestSlow(t *testing.T) {\n\teffort.SkipInQuickRun(t)\n\n\tt.Log()\n}\n",
@@ -216,10 +216,10 @@ func TestNeverPassed(t *testing.T) { t.Fail() }
 // The new version changes a public result, and edits its test to match.
 func TestOldTestsFindAnEditedExpectation(t *testing.T) {
 	src := writeSources(t, map[string]string{
-		"before/go.mod":         "module store\n\ngo 1.26\n",
+		"before/go.mod":         "module store\n\ngo 1.27\n",
 		"before/store.go":       "package store\n\nvar Kept, Changed, Unpromised, hidden, renamed = 1, 1, 1, 1, 1\n",
 		"before/store_test.go":  oldTests,
-		"after/go.mod":          "module store\n\ngo 1.26\n",
+		"after/go.mod":          "module store\n\ngo 1.27\n",
 		"after/store.go":        "package store\n\nvar Kept, Changed, Unpromised, hidden = 1, 2, 2, 2\n",
 		"after/" + promisedList: "kvstore.Changed\nkvstore.Kept\n",
 		"after/store_test.go":   strings.Replace(oldTests, "Changed == 1", "Changed == 2", 1),
@@ -260,7 +260,7 @@ func TestUnit(t *testing.T)    { loadCertificates() }
 		"after/cmd/kvctl/main_test.go":        test,
 		"after/cmd/kvctl/testdata/del.txtar":  "new",
 		"after/" + promisedList:               "",
-		"after/cmd/kvctl/go.mod":              "module kvctl\n\ngo 1.26\n",
+		"after/cmd/kvctl/go.mod":              "module kvctl\n\ngo 1.27\n",
 		"after/cmd/kvctl/main.go":             "package main\n\nconst exitUsage = 2\n\nfunc loadCertificates() {}\n",
 	})
 	tree, err := mixVersions(src)

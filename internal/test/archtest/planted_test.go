@@ -128,7 +128,7 @@ func TestPlantedPermit(t *testing.T) {
 func TestPlantedDependencies(t *testing.T) {
 	module, requires := parseGoMod(`module example.org/store
 
-go 1.26.0
+go 1.27.0
 
 require alone.org/a v1.0.0
 

@@ -44,7 +44,7 @@ func BuildAgainstSource(t testing.TB, programDir, kvstoreDir string, args ...str
 	sums, err := os.ReadFile(filepath.Join(kvstoreDir, "go.sum"))
 	require.NoError(t, err)
 	name := filepath.Base(programDir)
-	module := fmt.Sprintf("module %s\n\ngo 1.26.0\n\nrequire example.com/kvstore v0.0.0\n\nreplace example.com/kvstore => %q\n", name, kvstoreDir)
+	module := fmt.Sprintf("module %s\n\ngo 1.27.0\n\nrequire example.com/kvstore v0.0.0\n\nreplace example.com/kvstore => %q\n", name, kvstoreDir)
 	for file, content := range map[string][]byte{"go.sum": sums, "go.mod": []byte(module)} {
 		require.NoError(t, os.WriteFile(filepath.Join(at, file), content, 0o600))
 	}
