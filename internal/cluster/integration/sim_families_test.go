@@ -12,7 +12,7 @@ import (
 )
 
 // The seeds are six nodes, three in each address family, which do not reach each other.
-func TestSimAddressFamiliesFormOneCluster(t *testing.T) {
+func TestSimHalfOfTheSeedsFormsNoCluster(t *testing.T) {
 	addrs := []string{"10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1", "[fd00::1]:1", "[fd00::2]:1", "[fd00::3]:1"}
 	var seeds []string
 	for _, addr := range addrs {
@@ -29,9 +29,9 @@ func TestSimAddressFamiliesFormOneCluster(t *testing.T) {
 			}
 			time.Sleep(2 * time.Minute)
 			for i, n := range c.Nodes() {
-				require.Equal(c.T, i < 3, n.DB().Ring() != nil, seeds[i])
+				require.Nil(c.T, n.DB().Ring(), seeds[i])
+				require.Contains(c.T, sim.Status(c, i).Advice, "as many IPv4 as IPv6 addresses")
 			}
-			require.Contains(c.T, sim.Status(c, 3).Advice, "as many IPv4 as IPv6 addresses")
 		})
 	}
 }

@@ -60,10 +60,13 @@ var foundingRows = []row{
 			w.setAll(func(o *kvstore.Options) {
 				o.Seeds, o.Expect = append(addresses(0, 1, 2), "dns://[fd00::1]:1", "dns://[fd00::2]:1", "dns://[fd00::3]:1"), 3
 			})
-			w.start(0, 1)
+			w.start(0, 1, 2)
 		},
-		says:   []string{"as many IPv4 as IPv6 addresses"},
-		remedy: func(w *world) { w.start(2) },
+		says: []string{"as many IPv4 as IPv6 addresses"},
+		remedy: func(w *world) {
+			w.seeds(0, 1, 2)
+			w.restart(0, 1, 2)
+		},
 		forAll: true,
 	},
 	{
