@@ -52,6 +52,9 @@ func TestOwnerConfirmsOnlyWhatAReadWouldFind(t *testing.T) {
 				require.NoError(t, s.ApplyWriteAndWait(writeOf(300, "k")))
 				advanceHorizon(t, s, 400)
 			}},
+		"a horizon that was reset": {
+			both:  func(t *testing.T, s *Store) { advanceHorizon(t, s, 200) },
+			owner: func(t *testing.T, s *Store) { require.NoError(t, s.Horizons.ResetHorizons(s.Place().Owned)) }},
 		"a promise": {owner: func(_ *testing.T, s *Store) {
 			s.Ballots.Prepare(run.Now(), &paxos.Prepare{Key: "k", Token: tokenOfK, Ballot: 300, Decided: func(replica.Status, uint64) {}})
 		}},
