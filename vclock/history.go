@@ -165,3 +165,6 @@ func (h History) findActor(actor uint64) (int, bool) {
 	}
 	return lo, lo < len(h.V) && h.V[lo].Actor == actor
 }
+
+// Concurrent reports whether h and g each contain a dot that the other lacks.
+func (h History) Concurrent(g History) bool { return h.Compare(g) == Concurrent }

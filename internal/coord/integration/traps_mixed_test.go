@@ -93,8 +93,12 @@ func oneClockSteps(t *testing.T, c *kvtest.Cluster) error {
 			key := fmt.Sprint(name, step)
 			put(t, db(c, 0), key, "alive", ttl, kvstore.All)
 			c.Skew(2, step)
+			_, missing := node.Get(ctx, key, kvstore.One)
 			calls[name](key)
 			c.Skew(2, 0)
+			if errors.Is(missing, kvstore.ErrNotFound) {
+				return fmt.Errorf("a node whose clock is off by %v takes the value for expired", step)
+			}
 			if it, err := db(c, 0).Get(ctx, key, kvstore.All); string(it.Value) != "alive" {
 				return fmt.Errorf("%s at a node whose clock is off by %v leaves %q: %v", name, step, it.Value, err)
 			}
