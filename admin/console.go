@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/access"
 	"example.com/kvstore/internal/web"
 )
 

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/access"
 )
 
 func TestEveryRouteHasAClassAndShowsOnlyGrantedKeys(t *testing.T) {

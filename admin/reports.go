@@ -4,8 +4,8 @@ import (
 	"net/http"
 	"net/url"
 
-	"example.com/kvstore/internal/base/access"
-	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/monitor/activity"
 	"example.com/kvstore/report"
 )
 

@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/load/pace"
 )
 
 // Throttling delays a commit group by at most maxPause, which hardly slows down large batches. They fill all memtables, and

@@ -7,7 +7,7 @@ import (
 	"strconv"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/internal/settings"
 )
 
 const (

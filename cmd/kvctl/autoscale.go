@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/autoscale"
-	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/internal/settings"
 )
 
 const scalingExample = "max=12,cpu=0.25:0.6,disk=0.25:0.6"

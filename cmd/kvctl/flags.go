@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/internal/settings"
 )
 
 // A funcFlag is a pflag.Value that is set by a parse function. It never prints its value.

@@ -20,7 +20,7 @@ import (
 	"example.com/kvstore/admin"
 	"example.com/kvstore/contrib/resp"
 	"example.com/kvstore/gateway"
-	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/internal/settings"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the generated tables of the manual anew")

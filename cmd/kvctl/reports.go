@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"example.com/kvstore/internal/base/activity"
-	"example.com/kvstore/internal/base/usage"
+	"example.com/kvstore/internal/monitor/activity"
+	"example.com/kvstore/internal/monitor/usage"
 	"example.com/kvstore/report"
 )
 

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/text/encoding/unicode"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/internal/settings"
 )
 
 const secretText = "0123456789abcdef0123456789abcdef"

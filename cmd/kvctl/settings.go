@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 	"go.yaml.in/yaml/v3"
 
-	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/internal/settings"
 	"example.com/kvstore/lsm/vfs"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/internal/settings"
 )
 
 // tlsFiles holds the paths of a node's or client's certificate and key, and of the CAs that sign node certificates.

@@ -6,8 +6,8 @@ import (
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/replica"
-	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"example.com/kvstore/topology"
+	"example.com/kvstore/internal/topology"
 )
 
 // logEpoch logs how the epoch next differs from the last one that this node knew.

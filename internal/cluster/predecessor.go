@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/replica"
-	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )
 

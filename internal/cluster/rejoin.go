@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/gossip"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster/fleet"
-	"example.com/kvstore/topology"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/transport"
 )
 

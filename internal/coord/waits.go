@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/monitor/activity"
 	"example.com/kvstore/replica"
 )
 

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/diskhealth"
+	"example.com/kvstore/internal/monitor/condition"
 )
 
 // lostFileNotice is how long a deleted log or manifest stays listed. The job that deleted it will run again.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/diskhealth"
+	"example.com/kvstore/internal/monitor/condition"
 )
 
 func TestDiskProblems(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/monitor/condition"
 )
 
 const (

@@ -7,10 +7,10 @@ import (
 	"math"
 	"time"
 
-	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/monitor/activity"
 	"example.com/kvstore/replica"
 )
 

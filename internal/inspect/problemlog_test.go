@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/monitor/condition"
 )
 
 func TestLargeClusterPollsRarelyDuringAnOutage(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/base/condition"
+	"example.com/kvstore/internal/monitor/condition"
 )
 
 func FuzzRelayedProblems(f *testing.F) {

@@ -8,8 +8,8 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 func TestDifferenceBesideAnOlderMember(t *testing.T) {

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/monitor/condition"
 	"example.com/kvstore/replica"
 )
 

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
-	"example.com/kvstore/internal/base/usage"
+	"example.com/kvstore/internal/monitor/activity"
+	"example.com/kvstore/internal/monitor/usage"
 	"example.com/kvstore/ring"
 )
 

@@ -8,11 +8,11 @@ import (
 	"time"
 	"unsafe"
 
-	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
-	"example.com/kvstore/internal/base/usage"
 	"example.com/kvstore/internal/coord/siblings"
+	"example.com/kvstore/internal/monitor/activity"
+	"example.com/kvstore/internal/monitor/usage"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"

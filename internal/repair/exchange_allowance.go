@@ -4,8 +4,8 @@ import (
 	"maps"
 	"sync"
 
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/load/pace"
 )
 
 // exchangeTimeouts holds a separate adaptive timeout for each peer and each kind of anti-entropy. If they shared

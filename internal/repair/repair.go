@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/load/pace"
 	"example.com/kvstore/internal/repair/hints"
 	"example.com/kvstore/internal/repair/move"
 	"example.com/kvstore/internal/store"

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/access"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/transport"

@@ -14,11 +14,11 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 	"example.com/kvstore/vclock"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/access"
 )
 
 func TestGuard(t *testing.T) {

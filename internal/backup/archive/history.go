@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
-	"example.com/kvstore/topology"
+	"example.com/kvstore/internal/topology"
 )
 
 // Heartbeat is the interval at which an idle node uploads an empty log segment.

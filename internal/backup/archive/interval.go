@@ -3,8 +3,8 @@ package archive
 import (
 	"slices"
 
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 // An ownershipInterval is a run of epochs during which a partition's owners stay the same. The epochs in which the

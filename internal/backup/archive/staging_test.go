@@ -6,10 +6,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 // These are the UIDs of a trio's owners, and of the node that is restored from it.

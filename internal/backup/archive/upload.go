@@ -11,7 +11,7 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"example.com/kvstore/internal/store"
-	"example.com/kvstore/topology"
+	"example.com/kvstore/internal/topology"
 )
 
 const (

@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/lsm"
-	"example.com/kvstore/topology"
 )
 
 // maxEpochMarkers limits the number of epochs in one batch. A batch that would exceed it is treated as full.

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/backup/archive"
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/load/pace"
 )
 
 // This file throttles housekeeping: compacting log segments, renewing base backups and pruning. This work can wait,

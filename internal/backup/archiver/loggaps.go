@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
-	"example.com/kvstore/topology"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/vclock"
 )
 

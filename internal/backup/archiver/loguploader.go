@@ -8,8 +8,8 @@ import (
 
 	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/load/pace"
 	"example.com/kvstore/internal/store"
 )
 

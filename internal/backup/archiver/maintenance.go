@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/backup/archive"
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/load/pace"
 	"example.com/kvstore/ring"
 )
 

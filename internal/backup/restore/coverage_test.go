@@ -9,8 +9,8 @@ import (
 
 	"example.com/kvstore/internal/backup/restore"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 // copiesOf gives a copy of each member of a cluster in which all own everything. Member i is in

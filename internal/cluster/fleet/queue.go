@@ -3,7 +3,7 @@ package fleet
 import (
 	"time"
 
-	"example.com/kvstore/topology"
+	"example.com/kvstore/internal/topology"
 )
 
 // A HandoverQueue tracks how long each stopping owner has waited to transfer its data, and how long the current

@@ -3,7 +3,7 @@ package fleet
 import (
 	"slices"
 
-	"example.com/kvstore/topology"
+	"example.com/kvstore/internal/topology"
 )
 
 // A ShutdownStep is what a member that is shutting down does next.

@@ -15,9 +15,9 @@ import (
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
-	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )
 

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/kvtest"
-	"example.com/kvstore/topology"
 )
 
 // TestSimAdviceLostDisk: a node with an empty disk is told to wait for its place, and waiting

@@ -2,7 +2,7 @@ package owner
 
 import (
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/load/pace"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"

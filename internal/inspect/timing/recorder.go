@@ -3,8 +3,8 @@ package timing
 import (
 	"sync/atomic"
 
-	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/monitor/activity"
 	"example.com/kvstore/internal/store"
 )
 

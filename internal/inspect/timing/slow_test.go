@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/monitor/activity"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/report"
 )

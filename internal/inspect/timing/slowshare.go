@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/monitor/activity"
 )
 
 // maxPlainBatchKeys is the size up to which a batch should be about as fast as a call with one key.

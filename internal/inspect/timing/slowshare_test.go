@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/monitor/activity"
 )
 
 func TestWhoIsToBlameForASlowCall(t *testing.T) {

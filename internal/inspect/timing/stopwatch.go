@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/load/room"
+	"example.com/kvstore/internal/monitor/activity"
 	"example.com/kvstore/report"
 )
 

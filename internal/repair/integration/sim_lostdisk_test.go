@@ -17,9 +17,9 @@ import (
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
-	"example.com/kvstore/topology"
 )
 
 // TestSimLostDisk: a node that comes back under load with an empty disk takes its place

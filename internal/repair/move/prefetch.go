@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster/fleet"
+	"example.com/kvstore/internal/load/pace"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 const (

@@ -6,9 +6,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/load/pace"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 func TestReplacingALostOwnerIsPacedAsRecovery(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/load/pace"
 	"example.com/kvstore/vclock"
 )
 

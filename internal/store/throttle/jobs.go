@@ -3,8 +3,8 @@ package throttle
 import (
 	"time"
 
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/load/pace"
 	"example.com/kvstore/replica"
 )
 

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/load/pace"
 	"example.com/kvstore/replica"
 )
 

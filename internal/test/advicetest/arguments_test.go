@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 // openWithVariable sets an environment variable and requires that a single node then refuses to start. The variable

@@ -47,7 +47,7 @@ func TestPlantedImports(t *testing.T) {
 		{"replica/read_test.go", self + "/transport", "an edge that the import graph does not have"},
 		{"gossip/gossip.go", self + "/transport", "an edge that the import graph does not have"},
 		{"gossip/gossip.go", "net", "gossip does no I/O"},
-		{"topology/agent.go", "os/exec", "topology does no I/O"},
+		{"internal/topology/agent.go", "os/exec", "topology does no I/O"},
 		{"lsm/tree.go", self, "imports the root package; only client, gateway"},
 		{"lsm/tree_test.go", self, "imports the root package"},
 		{"node.go", self + "/kvtest", "imports kvtest, an edge"},

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 // ask has one member after another propose a wish, until it is granted.

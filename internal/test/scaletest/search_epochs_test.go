@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/replica"
-	"example.com/kvstore/topology"
 	"example.com/kvstore/vclock"
 )
 

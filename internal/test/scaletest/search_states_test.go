@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/topology"
+	"example.com/kvstore/internal/topology"
 )
 
 // A search visits every state that one key can reach in a scenario. What a member does with a

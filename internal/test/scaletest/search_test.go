@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 // The least effort at which a scenario is searched.

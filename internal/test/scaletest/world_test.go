@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/topology"
+	"example.com/kvstore/internal/topology"
 )
 
 // A world runs nodes in one event loop under virtual time. One seed gives one history.

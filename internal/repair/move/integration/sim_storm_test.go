@@ -21,9 +21,9 @@ import (
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 // TestSimMoves: members join, leave, die, are replaced and reweighted, and changes are aborted,

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/load/pace"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/monitor/activity"
 	"example.com/kvstore/report"
 )
 

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
 // Two agents, with function calls for a network and nothing for a disk.
