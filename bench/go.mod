@@ -147,6 +147,6 @@ replace example.com/kvstore/contrib/resp => ../contrib/resp
 // The peers ask for later versions of these. The store is measured with those that its users get,
 // and the build cache then has it already.
 replace (
-	github.com/klauspost/compress => github.com/klauspost/compress v1.20.3
-	golang.org/x/sys => golang.org/x/sys v0.49.0
+	github.com/klauspost/compress => github.com/klauspost/compress v1.21.1
+	golang.org/x/sys => golang.org/x/sys v0.51.0
 )

@@ -131,11 +131,9 @@ func (p *pruner) markTraits(pkg *packages.Package) {
 		if d := p.declarationAt(problem.Pos); d != nil {
 			d.mark(broken)
 		}
-		// The type checker reports a missing package only at its import.
-		if imported := p.importAt(problem.Pos); imported != nil {
-			for _, user := range imported.users {
-				user.mark(broken)
-			}
+		// The type checker reports a missing package only at its first import in each package.
+		if first := p.importAt(problem.Pos); first != nil {
+			p.markUsersOfPackage(first.spec.Path.Value)
 		}
 	}
 	for name, object := range pkg.TypesInfo.Uses {
@@ -164,6 +162,18 @@ func (p *pruner) testsUnpromisedName(d *declaration, object types.Object) bool {
 		dir = "kvstore"
 	}
 	return !slices.Contains(p.promised, dir+"."+object.Name())
+}
+
+// markUsersOfPackage marks the declarations that use the package with the quoted path as broken.
+func (p *pruner) markUsersOfPackage(quotedPath string) {
+	for _, imported := range p.imports {
+		if imported.spec.Path.Value != quotedPath {
+			continue
+		}
+		for _, user := range imported.users {
+			user.mark(broken)
+		}
+	}
 }
 
 // importAt returns the import whose path begins at pos, or nil.

@@ -1,3 +1,5 @@
+//go:build system || invariants
+
 package integration_test
 
 import (
