@@ -124,5 +124,5 @@ step_console() {
 	mv admin/browser/{.npmrc,package.json,package-lock.json,eslint.config.js,tsconfig.json} .
 	show npm ci --prefer-offline --ignore-scripts --no-audit --no-fund
 	show npm run --silent lint
-	show node --test --test-concurrency=2 --test-reporter=spec admin/browser/*.test.js examples/cluster/*.test.js
+	show node --test --test-concurrency=2 --test-reporter=spec admin/browser/*.test.js examples/cluster/internal/rig/*.test.js
 }

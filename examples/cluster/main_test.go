@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"io"
 	"os"
 	"os/exec"
 	"regexp"
@@ -20,11 +19,17 @@ import (
 	"example.com/kvstore/internal/test/effort"
 )
 
-// asProgram in the environment makes the test binary the program itself.
-const asProgram = "KVSTORE_CLUSTER_TEST"
+const (
+	// asProgram in the environment makes the test binary the program itself. The program's children inherit it.
+	asProgram = "KVSTORE_CLUSTER_TEST"
+	// defaultNodes is the number of nodes without -nodes.
+	defaultNodes = 3
+	// exitInterrupted is the program's exit status after Ctrl-C.
+	exitInterrupted = 130
+)
 
 func TestMain(m *testing.M) {
-	if _, child := nodeConfigFromEnv(); child || os.Getenv(asProgram) != "" {
+	if os.Getenv(asProgram) != "" {
 		main()
 		return
 	}
@@ -98,7 +103,7 @@ var pidText = regexp.MustCompile(`\(pid (\d+)`)
 // requireNoProcess waits until every node that the program told of is gone.
 func (r *program) requireNoProcess(t *testing.T) {
 	found := pidText.FindAllStringSubmatch(strings.Join(r.lines, "\n"), -1)
-	require.GreaterOrEqual(t, len(found), minNodes)
+	require.GreaterOrEqual(t, len(found), defaultNodes)
 	for _, f := range found {
 		pid, err := strconv.Atoi(f[1])
 		require.NoError(t, err)
@@ -155,22 +160,4 @@ func requireEmpty(t *testing.T, dir string) {
 	left, err := os.ReadDir(dir)
 	require.NoError(t, err)
 	require.Empty(t, left)
-}
-
-func TestFlags(t *testing.T) {
-	for _, args := range [][]string{
-		{"-nodes", "2"}, {"-nodes", "17"}, {"-callers", "0"}, {"-files", "-1"}, {"-outage", "-1s"}, {"-max-file", "8388608"}, {"extra"}, {"-unknown"},
-		{"-grow", "-autoscale"}, {"-keys", "5"}, {"-grow", "-keys", "-1"}, {"-play", "-grow"}, {"-port", "65536"},
-	} {
-		_, err := parseFlags(args, io.Discard)
-		require.Error(t, err, args)
-	}
-	s, err := parseFlags([]string{"-src", "x", "-nodes", "5"}, io.Discard)
-	require.NoError(t, err)
-	require.Equal(t, 5, s.nodes)
-	require.Equal(t, "x", s.source)
-
-	dir := t.TempDir()
-	require.NoError(t, os.WriteFile(dir+"/file", []byte("data"), 0o644))
-	require.ErrorContains(t, newDemoRun(settings{source: dir, maxFile: 100, dir: dir}).prepare(), "not empty")
 }

@@ -1,8 +1,0 @@
-//go:build !windows
-
-package main
-
-import "os"
-
-// enableANSIEscapes returns true, because terminals outside Windows support escape sequences without setup.
-func enableANSIEscapes(*os.File) bool { return true }
