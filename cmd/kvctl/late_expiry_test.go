@@ -17,8 +17,8 @@ import (
 	"example.com/kvstore/client"
 	"example.com/kvstore/contrib/resp"
 	"example.com/kvstore/gateway"
-	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/test/nodetest/probe"
 )
 
 const latestExpiryText = "9999-12-31T23:59:59.999Z"
@@ -108,7 +108,7 @@ func TestStoredExpiryAfterTheYear9999IsReadable(t *testing.T) {
 	for _, expires := range []time.Time{time.Date(10000, 1, 1, 5, 0, 0, 0, time.UTC), time.UnixMilli(math.MaxInt64)} {
 		// A step stores its expiry as it is, as ExpiresAt did in earlier releases.
 		value := func(kvstore.Item) ([]byte, error) { return []byte("site"), nil }
-		node := bridge.NodeOf[kvstore.Item, kvstore.Consistency](db)
+		node := probe.Writer(db)
 		require.NoError(t, node.Step(ctx, "licence", &coord.Step{Expires: expires}, value, kvstore.Quorum))
 
 		requireLateExpiry(t, db, "licence")

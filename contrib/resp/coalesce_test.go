@@ -11,12 +11,11 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/internal/bridge"
 )
 
 // A heldNode counts its holds, and changes no counter until resume is closed.
 type heldNode struct {
-	bridge.Node[kvstore.Item, kvstore.Consistency]
+	nodeInternals
 	holds, releases atomic.Int32
 	resume          chan struct{}
 }
@@ -26,12 +25,12 @@ func (n *heldNode) Release() { n.releases.Add(1) }
 
 func (n *heldNode) Mutate(ctx context.Context, key string, m crdt.Mutation, level kvstore.Consistency) (kvstore.Item, error) {
 	<-n.resume
-	return n.Node.Mutate(ctx, key, m, level)
+	return n.nodeInternals.Mutate(ctx, key, m, level)
 }
 
 func TestMessagesAreHeldOnlyBesideABusyConnection(t *testing.T) {
 	inVirtualTime(t, Options{}, func(t *testing.T, s *Server, connect func() *wire) {
-		node := &heldNode{Node: s.node, resume: make(chan struct{})}
+		node := &heldNode{nodeInternals: s.node, resume: make(chan struct{})}
 		s.node = node
 		resume := sync.OnceFunc(func() { close(node.resume) })
 		defer resume() // Close waits for the command, also after a failure.

@@ -10,9 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"example.com/kvstore"
 	"example.com/kvstore/contrib/resp/internal/script"
-	"example.com/kvstore/internal/bridge"
 )
 
 func infoCommand(r *request) error {
@@ -51,7 +49,7 @@ func infoCommand(r *request) error {
 // clusterID returns the random ID of the node's cluster, or "" before the node has joined one. kvctl uses it to notice
 // a copy of a cluster to itself.
 func (s *Server) clusterID() string {
-	v := bridge.NodeOf[kvstore.Item, kvstore.Consistency](s.db).View()
+	v := s.node.View()
 	if v == nil {
 		return ""
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/inspect/timing"
 )
 
 // keyQueues serializes the read-modify-write commands on each key. Waiters with similar commands share one write,
@@ -17,7 +17,7 @@ import (
 type keyQueues struct {
 	// shareCall returns the context for a write that combines several commands. The context's RecordCommand method
 	// adds each of those commands to the node's metrics and reports.
-	shareCall func(context.Context) bridge.SharedCall
+	shareCall func(context.Context) timing.SharedCall
 
 	mu struct {
 		sync.Mutex
@@ -87,7 +87,7 @@ func (q *keyQueues) runGroup(ctx context.Context, group []*keyWaiter) {
 
 // recordCommandMetrics adds the request to the node's metrics and reports. For EXEC, it instead adds each command of the
 // transaction that uses the key.
-func (r *request) recordCommandMetrics(shared bridge.SharedCall, queued time.Duration) {
+func (r *request) recordCommandMetrics(shared timing.SharedCall, queued time.Duration) {
 	if r.cmd.name != "exec" {
 		shared.RecordCommand(r.key, r.cmd.hasFlag(flagWrites), queued, r.err)
 		return

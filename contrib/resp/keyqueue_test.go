@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/inspect/timing"
 )
 
 type unrecordedCall struct{ context.Context }
@@ -31,7 +31,7 @@ func TestTurnsKeepToTheirOwnTime(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			return nil
 		}}
-		queue := keyQueues{shareCall: func(ctx context.Context) bridge.SharedCall { return unrecordedCall{ctx} }}
+		queue := keyQueues{shareCall: func(ctx context.Context) timing.SharedCall { return unrecordedCall{ctx} }}
 		queue.mu.waiting = map[string][]*keyWaiter{}
 		seconds := []time.Duration{20, 110, 5, 35, 45, 100, 25}
 		failures, took := make([]error, len(seconds)), make([]time.Duration, len(seconds))
