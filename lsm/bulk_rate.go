@@ -3,8 +3,6 @@ package lsm
 import (
 	"sync/atomic"
 	"time"
-
-	"example.com/kvstore/internal/load/pace"
 )
 
 // Throttling delays a commit group by at most maxPause, which hardly slows down large batches. They fill all memtables, and
@@ -20,12 +18,8 @@ const (
 	bulkRateValidFor = 2 * time.Second
 )
 
-func init() {
-	pace.AllowedBulkRate = func(tree any) uint64 {
-		t := tree.(*Tree)
-		return t.pacing.bulkRate.at(t.timeSinceOpen())
-	}
-}
+// AllowedBulkRate returns the bytes per second of bulk writes that the tree can sustain, or 0 if there is no limit.
+func (t *Tree) AllowedBulkRate() uint64 { return t.pacing.bulkRate.at(t.timeSinceOpen()) }
 
 // A bulkRate is the latest result of allowedBulkRate. Its times count from Open.
 type bulkRate struct {

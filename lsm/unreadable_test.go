@@ -12,7 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/base/diskhealth"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -43,15 +42,15 @@ func TestUnreadableTableIsKept(t *testing.T) {
 				o.pick = neverPick
 				tree := open(t, o)
 				var rereads atomic.Int64
-				watch := diskhealth.Watch(tree, func() { rereads.Add(1) }).(diskWatch)
-				failFor := func(d time.Duration) diskhealth.Table {
+				tree.KeepUnreadableTables(func() { rereads.Add(1) })
+				failFor := func(d time.Duration) UnreadableTable {
 					broken.Store(true)
 					for k := range c {
 						_, _, err := tree.Get([]byte(k))
 						require.NotErrorIs(t, err, ErrCorrupt)
 					}
 					time.Sleep(d)
-					tables := watch.Report().Unreadable
+					tables := tree.DiskReport().Unreadable
 					require.Len(t, tables, 1)
 					return tables[0]
 				}
@@ -62,7 +61,7 @@ func TestUnreadableTableIsKept(t *testing.T) {
 				require.InDelta(t, 100, rereads.Load(), 20)
 				require.Empty(t, tree.Damaged())
 				readable := 0
-				for _, err := range watch.SalvageReadable(0, math.MaxUint64) {
+				for _, err := range tree.SalvageReadable(0, math.MaxUint64) {
 					require.NoError(t, err)
 					readable++
 				}
@@ -71,14 +70,14 @@ func TestUnreadableTableIsKept(t *testing.T) {
 				broken.Store(false)
 				c.whole(t, "at once", tree)
 				time.Sleep(maxRereadDelay)
-				require.Empty(t, watch.Report().Unreadable)
+				require.Empty(t, tree.DiskReport().Unreadable)
 
 				second := failFor(time.Minute)
-				require.NoError(t, watch.GiveUp(first))
+				require.NoError(t, tree.GiveUpTable(first))
 				require.Empty(t, tree.Damaged(), "it was readable in between")
-				require.NoError(t, watch.GiveUp(second))
+				require.NoError(t, tree.GiveUpTable(second))
 				require.Len(t, tree.Damaged(), 1)
-				require.Empty(t, watch.Report().Unreadable)
+				require.Empty(t, tree.DiskReport().Unreadable)
 
 				broken.Store(false)
 				require.NoError(t, tree.Close())

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"example.com/kvstore/internal/base/diskhealth"
 	"example.com/kvstore/internal/monitor/condition"
+	"example.com/kvstore/lsm"
 )
 
 // lostFileNotice is how long a deleted log or manifest stays listed. The job that deleted it will run again.
@@ -13,7 +13,7 @@ const lostFileNotice = 24 * time.Hour
 
 // diskProblems returns the problems that a node's disk report shows. They are not logged, because the engine logs each
 // error itself. A failed write is omitted while the node refuses writes, which is a problem of its own.
-func diskProblems(r diskhealth.Report, refusesWrites, isReplicated bool) (all []condition.Condition) {
+func diskProblems(r lsm.DiskReport, refusesWrites, isReplicated bool) (all []condition.Condition) {
 	add := func(name, summary string, advice error) {
 		all = append(all, condition.NewUnlogged(name, summary, advice).WithUrgency(condition.Listed))
 	}
@@ -33,7 +33,7 @@ func diskProblems(r diskhealth.Report, refusesWrites, isReplicated bool) (all []
 
 // unreadableTableAdvice names the ways out for a node that waits for a table. Only an operator can tell that the errors
 // will not pass.
-func unreadableTableAdvice(t diskhealth.Table, isReplicated bool) error {
+func unreadableTableAdvice(t lsm.UnreadableTable, isReplicated bool) error {
 	wayOut := "restore a backup of this node"
 	if isReplicated {
 		wayOut = fmt.Sprintf("start all members, so that they can supply the data. If the table still stays, stop this node, "+

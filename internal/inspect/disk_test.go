@@ -7,25 +7,25 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/base/diskhealth"
 	"example.com/kvstore/internal/monitor/condition"
+	"example.com/kvstore/lsm"
 )
 
 func TestDiskProblems(t *testing.T) {
 	cause := io.ErrUnexpectedEOF
-	unreadable := []diskhealth.Table{{Err: cause}}
+	unreadable := []lsm.UnreadableTable{{Err: cause}}
 	for name, test := range map[string]struct {
-		report        diskhealth.Report
+		report        lsm.DiskReport
 		refusesWrites bool
 		want          []string
 	}{
 		"healthy":               {},
-		"retrying":              {diskhealth.Report{Retrying: cause}, false, []string{"disk-errors"}},
-		"retrying and refusing": {diskhealth.Report{Retrying: cause}, true, nil},
-		"failed":                {diskhealth.Report{Failure: cause}, true, nil},
-		"unreadable":            {diskhealth.Report{Unreadable: unreadable, Retrying: cause}, true, []string{"disk-errors"}},
-		"deleted today":         {diskhealth.Report{LostFile: cause, LostFileAge: 23 * time.Hour}, false, []string{"files-deleted"}},
-		"deleted yesterday":     {diskhealth.Report{LostFile: cause, LostFileAge: 25 * time.Hour}, false, nil},
+		"retrying":              {lsm.DiskReport{Retrying: cause}, false, []string{"disk-errors"}},
+		"retrying and refusing": {lsm.DiskReport{Retrying: cause}, true, nil},
+		"failed":                {lsm.DiskReport{Failure: cause}, true, nil},
+		"unreadable":            {lsm.DiskReport{Unreadable: unreadable, Retrying: cause}, true, []string{"disk-errors"}},
+		"deleted today":         {lsm.DiskReport{LostFile: cause, LostFileAge: 23 * time.Hour}, false, []string{"files-deleted"}},
+		"deleted yesterday":     {lsm.DiskReport{LostFile: cause, LostFileAge: 25 * time.Hour}, false, nil},
 	} {
 		var names []string
 		for _, c := range diskProblems(test.report, test.refusesWrites, true) {
@@ -38,7 +38,7 @@ func TestDiskProblems(t *testing.T) {
 }
 
 func TestOnlyAReplicaIsAdvisedToGiveUpATable(t *testing.T) {
-	table := diskhealth.Table{Name: "data/7.table", Err: io.ErrUnexpectedEOF}
+	table := lsm.UnreadableTable{Name: "data/7.table", Err: io.ErrUnexpectedEOF}
 	require.ErrorContains(t, unreadableTableAdvice(table, true), "add .damaged to the name of data/7.table")
 	alone := unreadableTableAdvice(table, false)
 	require.ErrorContains(t, alone, "restore a backup")
