@@ -4,6 +4,7 @@
 //
 //	throttle.go  measurement of client traffic
 //	writes.go    measurement of write latency, and the records that await a sync
+//	walrate.go   the rate at which background work may write to the WAL
 //	jobs.go      the methods that background jobs call
 //	reads.go     the queue of client reads for an overloaded disk
 package throttle

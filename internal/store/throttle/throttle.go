@@ -7,7 +7,6 @@ import (
 
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/load/pace"
-	"example.com/kvstore/replica"
 )
 
 const (
@@ -30,7 +29,7 @@ type Throttle struct {
 	cores *run.IdleMeter
 	mu    struct {
 		sync.Mutex
-		state      replica.Throttle
+		state      walRateLimiter
 		debts      pace.JobActivityTracker
 		countReads func() uint64
 
@@ -65,7 +64,7 @@ func (t *Throttle) Init(cores *run.IdleMeter) {
 	t.cores = cores
 	t.mu.countReads = func() uint64 { return 0 }
 	t.mu.sampledAt = run.Now()
-	t.mu.state = replica.NewThrottle(backgroundRate, backgroundBurst)
+	t.mu.state = newWALRateLimiter(backgroundRate, backgroundBurst)
 }
 
 // SetReadCounter sets the function that returns the total number of client reads. The function must not block.

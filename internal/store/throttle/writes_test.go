@@ -10,10 +10,9 @@ import (
 
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm"
-	"example.com/kvstore/replica"
 )
 
-// The sharded counts lead to the same delay and rate as a replica.Throttle that hears of each write at once.
+// The sharded counts lead to the same delay and rate as a walRateLimiter that hears of each write at once.
 func TestShardsMatchOneThrottle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		type write struct {
@@ -22,7 +21,7 @@ func TestShardsMatchOneThrottle(t *testing.T) {
 		}
 		var th Throttle
 		th.Init(nil)
-		want := replica.NewThrottle(backgroundRate, backgroundBurst)
+		want := newWALRateLimiter(backgroundRate, backgroundBurst)
 		r := run.NewRand(1, "", 0)
 		var running []write
 		var progressAt time.Time

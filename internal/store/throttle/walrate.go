@@ -1,4 +1,4 @@
-package replica
+package throttle
 
 import (
 	"time"
@@ -30,14 +30,14 @@ const (
 	initialBaselineLatency = 2 * time.Millisecond
 )
 
-// A Throttle is a token bucket that slows background work down when client requests suffer. It halves its rate
+// A walRateLimiter is a token bucket that slows background work down when client requests suffer. It halves its rate
 // while requests are slow or stalled. Afterwards the rate recovers as in TCP, first by doubling and then in fixed
 // steps.
 //
-// A Throttle reads no clock, and events with the same time may arrive in any order. It is not safe for concurrent
+// A walRateLimiter reads no clock, and events with the same time may arrive in any order. It is not safe for concurrent
 // use.
-type Throttle struct {
-	bucket  Bucket
+type walRateLimiter struct {
+	bucket  tokenBucket
 	maxRate int64
 	// latency is the most recent mean latency of client requests. If requests are stalled, it is how long they have
 	// made no progress.
@@ -60,17 +60,17 @@ type Throttle struct {
 	}
 }
 
-// NewThrottle returns a throttle that starts at its full rate. The rate must be at least 256 bytes per second, and
+// newWALRateLimiter returns a throttle that starts at its full rate. The rate must be at least 256 bytes per second, and
 // burst must be positive.
-func NewThrottle(rate, burst int64) Throttle {
-	return Throttle{bucket: NewBucket(rate, burst), maxRate: rate, baseline: initialBaselineLatency}
+func newWALRateLimiter(rate, burst int64) walRateLimiter {
+	return walRateLimiter{bucket: newTokenBucket(rate, burst), maxRate: rate, baseline: initialBaselineLatency}
 }
 
 // Observe reports client requests in bulk.
 //
 // The arguments served and totalLatency describe the requests that succeeded since the last call. inFlight is the
 // number still running, and lastProgressAt is the time from which a stall is measured.
-func (t *Throttle) Observe(served int, totalLatency time.Duration, inFlight int, lastProgressAt time.Time) {
+func (t *walRateLimiter) Observe(served int, totalLatency time.Duration, inFlight int, lastProgressAt time.Time) {
 	t.window.n += served
 	t.window.sum += totalLatency
 	t.inFlight = inFlight
@@ -79,29 +79,29 @@ func (t *Throttle) Observe(served int, totalLatency time.Duration, inFlight int,
 
 // Wrote records the number of bytes that clients have written. Background work is always allowed an eighth of the
 // clients' write rate, so that sustained load cannot starve it.
-func (t *Throttle) Wrote(clientBytes int64) { t.window.bytes += clientBytes }
+func (t *walRateLimiter) Wrote(clientBytes int64) { t.window.bytes += clientBytes }
 
 // Rate returns the current limit for background work, in bytes per second.
-func (t *Throttle) Rate(now time.Time) (bytesPerSecond int64) {
+func (t *walRateLimiter) Rate(now time.Time) (bytesPerSecond int64) {
 	t.adjustRate(now)
 	return t.bucket.rate
 }
 
 // Busy reports whether there were client requests in about the last two seconds.
-func (t *Throttle) Busy(now time.Time) (hasRecentRequests bool) {
+func (t *walRateLimiter) Busy(now time.Time) (hasRecentRequests bool) {
 	t.adjustRate(now)
 	return t.window.n > 0 || (t.window.idle < throttleIdleWindows && t.window.index != 0)
 }
 
 // Delay returns the recent mean latency or, if requests are stalled, the time since a request last completed. It
 // returns zero if there were no requests in the last few seconds.
-func (t *Throttle) Delay(now time.Time) (recentLatency time.Duration) {
+func (t *walRateLimiter) Delay(now time.Time) (recentLatency time.Duration) {
 	t.adjustRate(now)
 	return t.latency
 }
 
 // adjustRate recomputes the rate of background work from the latency of client requests, once per throttleWindow.
-func (t *Throttle) adjustRate(now time.Time) {
+func (t *walRateLimiter) adjustRate(now time.Time) {
 	w := &t.window
 	index := now.UnixNano() / int64(throttleWindow)
 	if back := w.index - index; back >= 0 && back < throttleIdleWindows {
@@ -141,7 +141,7 @@ func (t *Throttle) adjustRate(now time.Time) {
 
 // evaluateWindowLatency reports whether the window's mean request latency was high, and updates the baseline
 // latency. The window must contain a request.
-func (t *Throttle) evaluateWindowLatency() (isHigh bool) {
+func (t *walRateLimiter) evaluateWindowLatency() (isHigh bool) {
 	mean := t.window.sum / time.Duration(t.window.n)
 	t.latency = mean
 	slow := t.isHighLatency(mean)
@@ -155,30 +155,32 @@ func (t *Throttle) evaluateWindowLatency() (isHigh bool) {
 
 // isHighLatency reports whether a client request latency is so far above the normal (baseline) latency that
 // background work should slow down.
-func (t *Throttle) isHighLatency(latency time.Duration) bool {
+func (t *walRateLimiter) isHighLatency(latency time.Duration) bool {
 	return latency > highLatencyFactor*t.baseline+highLatencyMargin
 }
 
-// A Bucket is a token bucket that limits background work to rate bytes per second, with bursts of up to burst
+// A tokenBucket is a token bucket that limits background work to rate bytes per second, with bursts of up to burst
 // bytes. It is not safe for concurrent use.
-type Bucket struct {
+type tokenBucket struct {
 	rate, burst int64
 	// tokens is negative while callers are waiting for bytes that they have reserved.
 	tokens int64
 	at     time.Time
 }
 
-// NewBucket returns a full bucket. Both rate and burst must be positive.
-func NewBucket(rate, burst int64) Bucket { return Bucket{rate: rate, burst: burst, tokens: burst} }
+// newTokenBucket returns a full bucket. Both rate and burst must be positive.
+func newTokenBucket(rate, burst int64) tokenBucket {
+	return tokenBucket{rate: rate, burst: burst, tokens: burst}
+}
 
 // setRate changes the rate from now on.
-func (b *Bucket) setRate(now time.Time, rate int64) {
+func (b *tokenBucket) setRate(now time.Time, rate int64) {
 	b.refill(now)
 	b.rate = rate
 }
 
 // refill adds the tokens that have accrued since the last call.
-func (b *Bucket) refill(now time.Time) {
+func (b *tokenBucket) refill(now time.Time) {
 	if elapsed := now.Sub(b.at); elapsed > 0 {
 		if !b.at.IsZero() {
 			full := time.Duration(b.burst-b.tokens) * time.Second / time.Duration(b.rate)
