@@ -28,9 +28,6 @@
 //	                           its own WAL segment            memtable's WAL segments
 //	                                                          too many tables: compact them
 //
-// A lone writer that finds logLoop asleep commits its own group, which saves two
-// context switches.
-//
 // A write is acknowledged and visible once its group is synced (SyncAlways), or once it is in the buffer
 // (SyncEvery, SyncNever). After a failed write or sync of the write-ahead log (WAL), writes return ErrReadOnly and
 // reads continue. On a full volume, writes return ErrNoSpace, and writes that were already acknowledged wait in the
