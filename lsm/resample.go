@@ -86,7 +86,7 @@ func (t *Tree) planSamples(v *version, thorough bool) bool {
 	w.refusingPuts = refusingPuts
 	wantsMoreSpace := (w.settling && !wasSettling) || becameFull || (refusingPuts && batches != w.batches)
 	tablesChanged := !slices.EqualFunc(v.slices, w.slices, func(a, b []*run) bool { return slices.Equal(a, b) })
-	expired := (moves != w.moves && t.o.Now().UnixMilli() > w.resampleAfter) || t.expiredBefore() > w.stripFrom
+	expired := (moves != w.moves && t.o.Now().UnixMilli() > w.resampleAfter) || t.gc.expiredBefore() > w.stripFrom
 	if wantsMoreSpace || tablesChanged || expired {
 		w.slices = v.slices
 		w.moves = moves

@@ -485,24 +485,19 @@ func (t *Tree) sliceGCHorizon(slice int, runs []*run) vclock.Dot {
 // 0 until the tombstone GC horizon has passed all records of f, or if the last compaction has already purged all it
 // could.
 func (t *Tree) estimatePurgeable(f *tableFile) uint64 {
-	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.hasGCHorizonPassed(f.firstUnpurged)) || f.mayHaveRecordsInWAL() {
+	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.gc.hasGCHorizonPassed(f.firstUnpurged)) || f.mayHaveRecordsInWAL() {
 		return 0
 	}
 	if t.o.Horizon == nil {
 		return f.sizeWeightedTombstoneCount()
 	}
-	h := t.tableGCHorizon(&f.Table)
+	h := t.gc.tableGCHorizon(&f.Table)
 	if h.Less(f.MaxDot) {
 		return 0
 	}
 	n := f.sizeWeightedTombstoneCount()
-	if f.Expiring > 0 && t.isExpiredOnAllReplicas(f.MaxDeadline, h) {
+	if f.Expiring > 0 && t.gc.isExpiredOnAllReplicas(f.MaxDeadline, h) {
 		n += f.Expiring
 	}
 	return min(n, f.Count)
-}
-
-// hasGCHorizonPassed reports whether the tombstone GC horizon has reached the given record.
-func (t *Tree) hasGCHorizonPassed(a unpurgedRecord) bool {
-	return !a.dot.IsZero() && !t.o.Horizon(a.token).Less(a.dot)
 }
