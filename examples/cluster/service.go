@@ -2,15 +2,18 @@ package main
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"os"
+	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/admin"
 	"example.com/kvstore/examples/cluster/internal/rig"
 	"example.com/kvstore/gateway"
 )
+
+// drainTimeout limits how long running HTTP requests may delay the shutdown.
+const drainTimeout = 2 * time.Second
 
 // serve runs one instance of the service until ctx is done. It opens a node, and serves the HTTP API and the console.
 //
@@ -51,5 +54,13 @@ func serve(ctx context.Context, instance *rig.Instance) error {
 	}
 
 	<-ctx.Done()
-	return errors.Join(server.Close(), db.Close())
+
+	// Running requests still need the node, so the server stops first.
+	drain, cancel := context.WithTimeout(context.Background(), drainTimeout)
+	defer cancel()
+	if err := server.Shutdown(drain); err != nil {
+		options.Logger.Warn("some HTTP connections were aborted", "err", err)
+	}
+	// Unlike Close, Shutdown waits until the cluster can do without this node. Options.StopWithin limits the wait.
+	return db.Shutdown(context.Background())
 }
