@@ -11,7 +11,7 @@
 //	flags.go          flag types
 //	arguments.go      refusing or reporting arguments that would be ignored
 //	settings.go       flags from variables and config files
-//	yaml.go           encodings and syntax errors of YAML files
+//	yaml.go           syntax errors and JSON escapes in YAML files
 //	remote.go         connecting to a cluster
 //	tls.go            certificate files
 //	secrets.go        secrets that are saved as UTF-16

@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/internal/settings"
 )
 
-// A secretChecker warns about the secrets of a command that are text in UTF-16 or UTF-32.
+// A secretChecker warns about the secrets of a command that are text in UTF-16.
 type secretChecker struct {
 	warn     func(warning string) // may be nil
 	warnings []string

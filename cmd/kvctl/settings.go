@@ -72,7 +72,7 @@ func readYAMLPairs(file string) (pairs []*yaml.Node, err error) {
 	if err != nil {
 		return nil, usagef("--config: %v", err)
 	}
-	text = convertJSONEscapes(toUTF8(text))
+	text = convertJSONEscapes(settings.ToUTF8(text))
 	const advice = `use YAML or JSON, with lines such as "dir: data" and unusual values in quotes`
 	for documents := yaml.NewDecoder(bytes.NewReader(text)); ; {
 		var doc yaml.Node
@@ -80,7 +80,7 @@ func readYAMLPairs(file string) (pairs []*yaml.Node, err error) {
 		case err == io.EOF:
 			return pairs, nil
 		case err != nil:
-			return nil, usagef("%s: line %d: %s", file, lineOfSyntaxError(text), advice)
+			return nil, usagef("%s: line %d: %s; %s", file, lineOfSyntaxError(err), syntaxErrorText, advice)
 		case doc.Content[0].Kind == yaml.MappingNode:
 			pairs = append(pairs, doc.Content[0].Content...)
 		case doc.Content[0].Tag != "!!null":

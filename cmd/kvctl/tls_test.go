@@ -73,5 +73,5 @@ func TestClientWarnsOfIgnoredCertificate(t *testing.T) {
 	config, err := files.loadOnce(&output{stderr: &stderr}, "--redis-tls-")
 	require.NoError(t, err)
 	require.NotNil(t, config.RootCAs)
-	require.Regexp(t, "warning: --redis-tls-ca: .*ca.crt .*block 2 .* is indented", stderr.String())
+	require.Regexp(t, "warning: --redis-tls-ca: .*ca.crt .*1 of 2 certificates cannot be read", stderr.String())
 }

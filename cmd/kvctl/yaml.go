@@ -3,48 +3,22 @@ package main
 import (
 	"bytes"
 	"encoding/json"
-	"io"
+	"fmt"
 	"regexp"
-	"slices"
-	"sort"
 	"strconv"
-
-	"go.yaml.in/yaml/v3"
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
 )
 
-// lineOfSyntaxError returns the first line at which text stops being a prefix of valid YAML. The parser's own error
-// is unsuitable: it may quote a secret, and it reports the line before the start of the enclosing list or map.
-func lineOfSyntaxError(text []byte) int {
-	lines := slices.Collect(bytes.Lines(text))
-	return 1 + sort.Search(len(lines)-1, func(i int) bool { return !isYAMLPrefix(bytes.Join(lines[:i+1], nil)) })
-}
+// syntaxErrorText describes a syntax error after its line number. The parser often names the line before the list or
+// map that contains the error.
+const syntaxErrorText = "the syntax is wrong near this line, or in the list or map that follows"
 
-// isYAMLPrefix reports whether text is valid YAML once its open brackets are closed. kvctl's files nest at most
-// three levels deep.
-func isYAMLPrefix(text []byte) bool {
-	return slices.ContainsFunc([]string{"", "]", "}", "]}", "}]", "]}]"}, func(closing string) bool {
-		return isYAML(slices.Concat(text, []byte(closing)))
-	})
-}
-
-func isYAML(text []byte) bool {
-	for documents := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		if err := documents.Decode(new(yaml.Node)); err != nil {
-			return err == io.EOF
-		}
-	}
-}
-
-// toUTF8 decodes text according to its byte order mark, if it has one. PowerShell and Notepad write such marks.
-func toUTF8(text []byte) []byte {
-	decoded, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), text)
-	if err != nil || bytes.ContainsRune(decoded, '\ufffd') {
-		// Leave invalid text for the YAML parser to reject.
-		return text
-	}
-	return decoded
+// lineOfSyntaxError returns the line that an error of the YAML parser names, or 1. The rest of the error must not be
+// printed, because it may quote a secret.
+func lineOfSyntaxError(err error) int {
+	line := 1
+	// The parser leaves out the number for the first line, and for an error that has no position.
+	_, _ = fmt.Sscanf(err.Error(), "yaml: line %d:", &line)
+	return line
 }
 
 // jsonEscapes matches each escape sequence in a JSON string. A surrogate pair is one match.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/x509"
+	"log/slog"
 	"net/http"
 	"os"
 	"time"
@@ -12,6 +13,8 @@ import (
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/feature/ec2/imds"
+
+	"example.com/kvstore/internal/settings"
 )
 
 // awsConfigFiles holds the paths of the AWS shared credentials and config files. Either file may be missing.
@@ -90,12 +93,12 @@ func configuredEndpoints(settings aws.Config, service string) (forService, forAl
 
 // trustCABundle makes a transport trust the certificates of $AWS_CA_BUNDLE or of the profile's ca_bundle. The
 // system's certificates stay trusted, because the bundle may be meant only for the token service.
-func trustCABundle(t *http.Transport, settings aws.Config) {
-	name := cmp.Or(os.Getenv("AWS_CA_BUNDLE"), configSource[config.SharedConfig](settings).CustomCABundle)
+func trustCABundle(t *http.Transport, loaded aws.Config) {
+	name := cmp.Or(os.Getenv("AWS_CA_BUNDLE"), configSource[config.SharedConfig](loaded).CustomCABundle)
 	if name == "" || t.TLSClientConfig == nil {
 		return
 	}
-	bundle, err := readCABundle(name)
+	bundle, err := settings.ReadPEMFile(name)
 	if err != nil {
 		// Ignore the error here, because loadSettings reports it.
 		return
@@ -104,6 +107,8 @@ func trustCABundle(t *http.Transport, settings aws.Config) {
 	system, _ := x509.SystemCertPool()
 	roots := cmp.Or(t.TLSClientConfig.RootCAs, system, x509.NewCertPool())
 	roots.AppendCertsFromPEM(bundle)
-	warnOfIgnoredBlocks(name, bundle)
+	if warning := settings.IgnoredCertificatesWarning(name, bundle); warning != "" {
+		slog.Warn("s3: " + warning)
+	}
 	t.TLSClientConfig.RootCAs = roots
 }

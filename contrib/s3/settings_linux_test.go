@@ -68,9 +68,8 @@ func TestIgnoredBlockOfCABundleIsLogged(t *testing.T) {
 		m.write("AWS_WEB_IDENTITY_TOKEN_FILE", "token")
 		bundle := m.write("AWS_CA_BUNDLE", block+"  "+block+block+block[:100])
 		open(t, "s3://test/a?endpoint="+server.URL)
-		require.Equal(t, 2, strings.Count(log.String(), "WARN"))
-		require.Contains(t, log.String(), bundle+" block=2")
-		require.Contains(t, log.String(), bundle+" block=4")
+		require.Equal(t, 1, strings.Count(log.String(), "WARN"))
+		require.Contains(t, log.String(), bundle+" is ignored, because 2 of 4 certificates cannot be read")
 	})
 }
 

@@ -9,20 +9,17 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/text/encoding/unicode"
 )
 
-// encode converts text from the Basic Multilingual Plane to e.
-func (e wideEncoding) encode(text string) (encoded string) {
-	for _, r := range text {
-		unit := make([]byte, e.unitBytes)
-		if e.unitBytes == 4 {
-			e.order.PutUint32(unit, uint32(r))
-		} else {
-			e.order.PutUint16(unit, uint16(r))
-		}
-		encoded += string(unit)
+// inUTF16 returns text in both byte orders.
+func inUTF16(t *testing.T, text string) (files []string) {
+	for _, order := range []unicode.Endianness{unicode.LittleEndian, unicode.BigEndian} {
+		file, err := unicode.UTF16(order, unicode.IgnoreBOM).NewEncoder().String(text)
+		require.NoError(t, err)
+		files = append(files, file)
 	}
-	return encoded
+	return files
 }
 
 func writeTempFile(t *testing.T, text string) string {
@@ -32,15 +29,16 @@ func writeTempFile(t *testing.T, text string) string {
 }
 
 func TestWideSecretsKeepTheirBytesAndWarn(t *testing.T) {
-	for _, e := range wideEncodings {
-		for _, text := range []string{"\ufeffhush hush\r\n", "\ufeffhush\n", "\ufeffhush", "\ufeffпароль\r\n", "hush hush\r\n", "hush"} {
-			secret, err := ReadSecretFile(writeTempFile(t, e.encode(text)))
+	for _, text := range []string{"\ufeffhush hush\r\n", "\ufeffhush\n", "\ufeffhush", "\ufeffпароль\r\n"} {
+		for _, file := range inUTF16(t, text) {
+			secret, err := ReadSecretFile(writeTempFile(t, file))
 			require.NoError(t, err)
-			require.Equal(t, strings.TrimSpace(e.encode(text)), secret)
-			require.Contains(t, SecretEncodingWarning("--token", secret), "--token is in "+e.name, "%q", secret)
+			require.Equal(t, strings.TrimSpace(file), secret)
+			require.Contains(t, SecretEncodingWarning("--token", secret), "--token is in UTF-16", "%q", secret)
 		}
 	}
-	require.Equal(t, "UTF-16", wideEncodingOf("\xff\xfehush\r"))
+	// A shell drops the zero bytes when it reads the file into a variable.
+	require.Contains(t, SecretEncodingWarning("--token", "\xff\xfehush\r"), "UTF-16")
 }
 
 func TestOtherSecretsDoNotWarn(t *testing.T) {
@@ -51,16 +49,13 @@ func TestOtherSecretsDoNotWarn(t *testing.T) {
 	secret := make([]byte, 32)
 	for range 1000 {
 		random.Read(secret)
-		require.Empty(t, wideEncodingOf(string(secret)), "%q", secret)
+		require.Empty(t, SecretEncodingWarning("--token", string(secret)), "%q", secret)
 	}
 }
 
 func TestPEMFilesWithByteOrderMarks(t *testing.T) {
 	block := "\ufeff" + strings.ReplaceAll(string(pem.EncodeToMemory(&pem.Block{Type: "A", Bytes: []byte("content")})), "\n", "\r\n")
-	files := []string{block}
-	for _, e := range wideEncodings {
-		files = append(files, e.encode(block))
-	}
+	files := append(inUTF16(t, block), block)
 	countBlocks := func(_ []string, pems [][]byte) (n int, _ error) {
 		for b, rest := pem.Decode(pems[0]); b != nil && string(b.Bytes) == "content"; b, rest = pem.Decode(rest) {
 			n++

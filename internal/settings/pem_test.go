@@ -44,13 +44,12 @@ func TestIgnoredBlockOfCAFileIsAWarning(t *testing.T) {
 		"with banners":  {"--- BEGIN company roots ---\n" + second + "------ END OF FILE ------\n", ""},
 		"CRLF":          {strings.ReplaceAll(second, "\n", "\r\n"), ""},
 		"commented out": {"# " + strings.Join(lines, "# "), ""},
-		"indented":      {indent(second), "is indented"},
-		"cut off":       {second[:100], "is cut off"},
-		"cut, and more": {second[:100] + "\n" + first, "is cut off"},
-		"no first line": {strings.Join(lines[1:], ""), "has no BEGIN line"},
-		"line missing":  {lines[0] + strings.Join(lines[2:], ""), "is not a valid certificate"},
-		"joined":        {strings.TrimSpace(second) + second, "has a wrong line break"},
-		"other type":    {strings.ReplaceAll(second, "CERTIFICATE", "TRUSTED CERTIFICATE"), "has the type TRUSTED"},
+		"indented":      {indent(second), "1 of 2"},
+		"cut off":       {second[:100], "1 of 2"},
+		"cut, and more": {second[:100] + "\n" + first, "1 of 3"},
+		"line missing":  {lines[0] + strings.Join(lines[2:], ""), "1 of 2"},
+		"joined":        {strings.TrimSpace(second) + second, "2 of 3"},
+		"other type":    {strings.ReplaceAll(second, "CERTIFICATE", "TRUSTED CERTIFICATE"), "1 of 2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var log strings.Builder
@@ -64,7 +63,7 @@ func TestIgnoredBlockOfCAFileIsAWarning(t *testing.T) {
 			}
 			require.Len(t, warnings.All(), 1)
 			require.Contains(t, warnings.All()[0], file)
-			require.Regexp(t, `block 2 at line \d+ `+test.want, warnings.All()[0])
+			require.Contains(t, warnings.All()[0], test.want+" certificates cannot be read")
 			require.Equal(t, 1, strings.Count(log.String(), "WARN"))
 
 			before := current()
@@ -84,15 +83,15 @@ func TestErrorNamesUnusableKey(t *testing.T) {
 	for _, test := range []struct{ cert, key, want string }{
 		{cert, encodeBlock("ENCRYPTED PRIVATE KEY", nil, []byte("x")), "is encrypted"},
 		{cert, encodeBlock("EC PRIVATE KEY", encrypted, []byte("x")), "is encrypted"},
-		{cert, encodeBlock("OPENSSH PRIVATE KEY", nil, []byte("x")), "OPENSSH PRIVATE KEY is not supported"},
-		{cert, encodeBlock("PUBLIC KEY", nil, []byte("x")), "PUBLIC KEY, but no private key"},
+		{cert, encodeBlock("OPENSSH PRIVATE KEY", nil, []byte("x")), "failed to parse private key"},
+		{cert, encodeBlock("PUBLIC KEY", nil, []byte("x")), "[PUBLIC KEY]"},
 		{cert, encodeBlock("PRIVATE KEY", nil, []byte("x")), "failed to parse private key"},
 		{cert, otherKey, "private key does not match public key"},
-		{cert, "\n", "is empty"},
-		{cert, "\x30\x2e\x02", "no private key in PEM"},
-		{cert, indent(key), "is indented"},
-		{cert, key[:50], "is cut off"},
-		{key, cert, "swapped"},
+		{cert, "\n", "failed to find any PEM data in key input"},
+		{cert, "\x30\x2e\x02", "failed to find any PEM data in key input"},
+		{cert, indent(key), "failed to find any PEM data in key input"},
+		{cert, key[:50], "failed to find any PEM data in key input"},
+		{key, cert, "may have been switched"},
 	} {
 		keyFile := writeTempFile(t, test.key)
 		_, err := NewCertificateReloader(slog.New(slog.DiscardHandler), nil, "setting", writeTempFile(t, test.cert), keyFile)

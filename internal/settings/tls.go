@@ -27,38 +27,20 @@ func NewCAReloader(log *slog.Logger, warnings *Warnings, setting, file string) (
 
 func parseCertificate(files []string, pems [][]byte) ([]tls.Certificate, error) {
 	cert, err := tls.X509KeyPair(pems[0], pems[1])
-	if err != nil {
-		return nil, explainKeyPairError(files, pems, err)
+	if err == nil {
+		return []tls.Certificate{cert}, nil
 	}
-	return []tls.Certificate{cert}, nil
-}
-
-// explainKeyPairError names the file that has caused an error of tls.X509KeyPair, and the cause.
-func explainKeyPairError(files []string, pems [][]byte, err error) error {
-	certFile, keyFile := files[0], files[1]
-	cert, key := pems[0], pems[1]
-	if _, certErr := parseCACertificates(files, pems); certErr != nil {
-		if findBlock(cert, "PRIVATE KEY") != nil && findBlock(key, "CERTIFICATE") != nil {
-			return fmt.Errorf("the files are swapped: %s holds the private key, and %s the certificate", certFile, keyFile)
-		}
-		return certErr
+	if bytes.Contains(pems[1], []byte("ENCRYPTED")) {
+		// Package tls reports only that it cannot parse such a key.
+		return nil, fmt.Errorf("%s: the private key is encrypted; remove its passphrase with 'openssl pkey'", files[1])
 	}
-	if cause := describeUnusableKey(key); cause != "" {
-		return fmt.Errorf("%s: %s", keyFile, cause)
-	}
-	if ignored := describeIgnoredBlocks(cert); ignored != "" {
-		err = fmt.Errorf("%w; in %s, %s", err, certFile, ignored)
-	}
-	return fmt.Errorf("the key in %s cannot be used with the certificate in %s: %w", keyFile, certFile, err)
+	return nil, fmt.Errorf("the key in %s cannot be used with the certificate in %s: %w", files[1], files[0], err)
 }
 
 func parseCACertificates(files []string, pems [][]byte) (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
 	if pool.AppendCertsFromPEM(pems[0]) {
 		return pool, nil
-	}
-	if ignored := describeIgnoredBlocks(pems[0]); ignored != "" {
-		return nil, fmt.Errorf("%s: the file holds no certificate in PEM: %s", files[0], ignored)
 	}
 	return nil, fmt.Errorf("%s: the file holds no certificate in PEM", files[0])
 }
@@ -119,7 +101,7 @@ type pemFiles[T any] struct {
 	parse   func(files []string, pems [][]byte) (T, error)
 	pems    [][]byte
 	value   T
-	// warning names the blocks that value lacks, or is empty.
+	// warning is set if value lacks some of the certificates.
 	warning string
 }
 
@@ -137,7 +119,7 @@ func (r *pemFiles[T]) reload() (err error) {
 	// A block that was already cut off does not keep the rest of its file from being renewed.
 	for i, previous := range r.pems {
 		if countUnendedBlocks(pems[i]) > countUnendedBlocks(previous) {
-			return fmt.Errorf("%s is cut off: %s", r.files[i], describeIgnoredBlocks(pems[i]))
+			return fmt.Errorf("%s is cut off", r.files[i])
 		}
 	}
 	value, err := r.parse(r.files, pems)
@@ -147,8 +129,8 @@ func (r *pemFiles[T]) reload() (err error) {
 	r.pems = pems
 	r.value = value
 	r.warning = ""
-	if ignored := describeIgnoredBlocks(pems[0]); ignored != "" {
-		r.warning = fmt.Sprintf("%s: a part of %s is ignored, because %s; correct or remove that part", r.setting, r.files[0], ignored)
+	if warning := IgnoredCertificatesWarning(r.files[0], pems[0]); warning != "" {
+		r.warning = r.setting + ": " + warning
 		r.log.Warn(r.warning)
 	}
 	return nil

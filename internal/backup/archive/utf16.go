@@ -2,21 +2,20 @@ package archive
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
-	"unicode/utf16"
+
+	"golang.org/x/text/encoding/unicode"
 )
 
 // adviceForUTF16Key returns advice if the object with this preamble was sealed with one of the keys as Windows saves
 // it, and "" otherwise. An operator who has kept only the key's text can then recreate the file.
 func (keys Keys) adviceForUTF16Key(preamble []byte) string {
 	endings := []struct{ text, name string }{{"\r\n", "CRLF"}, {"\n", "LF"}, {"", "no line ending"}}
+	encoder := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder()
 	for _, k := range keys {
 		for _, ending := range endings {
-			var file []byte
-			for _, unit := range utf16.Encode([]rune("\ufeff" + string(k.secret) + ending.text)) {
-				file = binary.LittleEndian.AppendUint16(file, unit)
-			}
+			// The encoder cannot fail, because it replaces invalid UTF-8.
+			file, _ := encoder.Bytes([]byte(string(k.secret) + ending.text))
 			saved, err := NewKeys([][]byte{file})
 			if err == nil && bytes.Equal(saved[0].appendPreamble(nil), preamble) {
 				return fmt.Sprintf("was sealed with another key, which is this key's text in UTF-16; "+
