@@ -2,6 +2,7 @@ package kvstore_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -18,69 +19,123 @@ import (
 	"example.com/kvstore/internal/test/effort"
 )
 
-// TestReadmeExample runs the README's example in three instances at once, which differ only in address and directory.
-func TestReadmeExample(t *testing.T) {
-	effort.SkipUnlessSystemRun(t)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	peers := unusedAddrs(t, 3)
-
-	var instances, calling sync.WaitGroup
-	calling.Add(len(peers))
-	for _, addr := range peers {
-		dir := t.TempDir()
-		// A service keeps its node open, so an instance waits until the others have made their calls.
-		keepServing := sync.OnceFunc(func() {
-			calling.Done()
-			calling.Wait()
-		})
-		instances.Go(func() {
-			defer keepServing()
-			runReadmeExample(ctx, t, dir, addr, peers, keepServing)
-		})
-	}
-	instances.Wait()
-}
-
-// runReadmeExample is the README's example, with a check after each call.
-func runReadmeExample(ctx context.Context, t *testing.T, dir, addr string, peers []string, keepServing func()) {
-	secret := []byte("the secret of this cluster")
-
+// run is the README's example, character for character.
+func run(ctx context.Context, name, dir, addr string, peers []string, secret []byte) (err error) {
 	db, err := kvstore.Open(dir, &kvstore.Options{
-		Listen:     addr,
-		Seeds:      peers,
-		Expect:     len(peers),
-		ClusterKey: secret,
+		NodeID:     name,       // unique and stable, so that a lost disk is rebuilt
+		Listen:     addr,       // such as "10.0.0.1:7470"
+		Seeds:      peers,      // the addresses of all three instances
+		Expect:     len(peers), // a new cluster forms once all have started
+		ClusterKey: secret,     // at least 16 bytes, the same in every instance
 		Logger:     slog.Default(),
 	})
-	if !assert.NoError(t, err) {
-		return
+	if err != nil {
+		return err
 	}
-	defer db.Close()
-	defer keepServing()
-	err = db.Ready(ctx)
-	if !assert.NoError(t, err) {
-		return
+	// Shutdown closes the node once the cluster can do without it.
+	defer func() { err = errors.Join(err, db.Shutdown(context.Background())) }()
+	if err := db.Ready(ctx); err != nil {
+		return err
 	}
 
-	key := "greeting/" + addr
-	_, err = db.Put(ctx, key, []byte("hello"))
-	assert.NoError(t, err)
-	item, err := db.Get(ctx, key, kvstore.Quorum)
-	if !assert.NoError(t, err) {
-		return
+	key := "greeting/" + name
+	if _, err := db.Put(ctx, key, []byte("hello")); err != nil {
+		return err
+	}
+	item, err := db.Get(ctx, key, kvstore.Quorum) // the default; or pass One or All
+	if err != nil {
+		return err
 	}
 	fmt.Println(string(item.Value))
-	assert.Equal(t, "hello", string(item.Value))
-	err = db.Delete(ctx, key)
-	assert.NoError(t, err)
+	return serve(ctx, db) // your service, until it is told to stop
+}
 
-	_, err = db.Get(ctx, key)
-	assert.ErrorIs(t, err, kvstore.ErrNotFound)
-	status, err := db.Status(ctx)
-	if assert.NoError(t, err) {
-		assert.Len(t, status.Members, len(peers), "the instances form one cluster")
+// serve stands for the reader's service. It hands its node to the test, and waits until it is told to stop.
+func serve(ctx context.Context, db *kvstore.DB) error {
+	ctx.Value(servingKey{}).(chan *kvstore.DB) <- db
+	<-ctx.Done()
+	return nil
+}
+
+// servingKey is the context key of a readmeInstance's serving channel.
+type servingKey struct{}
+
+// A readmeInstance is one run of the README's example.
+type readmeInstance struct {
+	serving chan *kvstore.DB // has room for the one node that serve sends
+	done    chan struct{}    // closed when run has returned
+	err     error            // the result of run, valid once done is closed
+	cancel  context.CancelFunc
+}
+
+// startReadmeInstance runs the example at peers[i], with an empty directory.
+func startReadmeInstance(ctx context.Context, t *testing.T, peers []string, i int) *readmeInstance {
+	in := &readmeInstance{serving: make(chan *kvstore.DB, 1), done: make(chan struct{})}
+	ctx, in.cancel = context.WithCancel(context.WithValue(ctx, servingKey{}, in.serving))
+	dir := t.TempDir()
+	go func() {
+		defer close(in.done)
+		in.err = run(ctx, fmt.Sprint("n", i), dir, peers[i], peers, []byte("the secret of this cluster"))
+	}()
+	t.Cleanup(func() { in.stop() })
+	return in
+}
+
+// node waits until the example has made its calls.
+func (in *readmeInstance) node(t *testing.T) *kvstore.DB {
+	select {
+	case db := <-in.serving:
+		return db
+	case <-in.done:
+		require.FailNow(t, "the example ended before it served", "%v", in.err)
+		return nil
 	}
+}
+
+func (in *readmeInstance) stop() error {
+	in.cancel()
+	<-in.done
+	return in.err
+}
+
+// TestReadmeExample runs the README's example in three instances, and replaces the disk of one of them.
+func TestReadmeExample(t *testing.T) {
+	effort.SkipUnlessSystemRun(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	peers := unusedAddrs(t, 3)
+	var instances []*readmeInstance
+	for i := range peers {
+		instances = append(instances, startReadmeInstance(ctx, t, peers, i))
+	}
+	var nodes []*kvstore.DB
+	for _, in := range instances {
+		nodes = append(nodes, in.node(t))
+	}
+
+	// Close gives the other members no time to prepare, and the new instance gets an empty directory.
+	require.NoError(t, nodes[0].Close())
+	_ = instances[0].stop() // Shutdown may fail, because the node is closed already.
+	instances[0] = startReadmeInstance(ctx, t, peers, 0)
+	nodes[0] = instances[0].node(t)
+
+	// A read at All fails while any owner is missing or has yet to recover its replica.
+	require.EventuallyWithT(t, func(t *assert.CollectT) {
+		for i := range peers {
+			item, err := nodes[0].Get(ctx, fmt.Sprint("greeting/n", i), kvstore.All)
+			require.NoError(t, err)
+			require.Equal(t, "hello", string(item.Value))
+		}
+	}, time.Minute, 50*time.Millisecond)
+	status, err := nodes[1].Status(ctx)
+	require.NoError(t, err)
+	require.Len(t, status.Members, len(peers), "the new instance takes the place of the old one")
+
+	var stopping sync.WaitGroup
+	for _, in := range instances {
+		stopping.Go(func() { assert.NoError(t, in.stop()) })
+	}
+	stopping.Wait()
 }
 
 // unusedAddrs returns n different loopback addresses. It avoids 127.0.0.1 if possible, because outgoing connections
@@ -106,25 +161,7 @@ func TestReadmeShowsTheTestedExample(t *testing.T) {
 	_, example, found := strings.Cut(string(readme), "```go")
 	require.True(t, found)
 	example, _, _ = strings.Cut(example, "```")
-	_, rest, found := strings.Cut(string(source), "func runReadmeExample")
-	require.True(t, found)
 
-	// The options must match exactly, because the README's example fails if it lacks one.
-	require.Equal(t, optionsInOpenCall(rest), optionsInOpenCall(example))
-	for line := range strings.Lines(example) {
-		statement, _, _ := strings.Cut(line, "//")
-		_, rest, found = strings.Cut(rest, strings.TrimSpace(statement))
-		require.True(t, found, "runReadmeExample lacks this line, or has it in another order: %s", line)
-	}
-}
-
-// optionsInOpenCall returns the words of the first Options literal in code, without its comments.
-func optionsInOpenCall(code string) (words []string) {
-	_, literal, _ := strings.Cut(code, "&kvstore.Options{")
-	literal, _, _ = strings.Cut(literal, "})")
-	for line := range strings.Lines(literal) {
-		field, _, _ := strings.Cut(line, "//")
-		words = append(words, strings.Fields(field)...)
-	}
-	return words
+	require.Contains(t, example, "\nfunc run(")
+	require.Contains(t, string(source), example)
 }
