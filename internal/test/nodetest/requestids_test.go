@@ -13,7 +13,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// TestRequestIDsGoWithTheirCounter holds the cart of docs/recipes.md to what docs/crdt.md says of retries.
+// TestRequestIDsGoWithTheirCounter holds the cart of docs/recipes.md to what docs/using.md says of retries.
 func TestRequestIDsGoWithTheirCounter(t *testing.T) {
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
