@@ -119,6 +119,17 @@ func TestSettingsPage(t *testing.T) {
 	}
 }
 
+// documentedMetricType returns the type that the page's introduction tells readers to infer from a name.
+func documentedMetricType(name string) string {
+	switch {
+	case name == "kvstore_call_duration_seconds":
+		return "histogram"
+	case strings.HasSuffix(name, "_total"):
+		return "counter"
+	}
+	return "gauge"
+}
+
 // TestMetricsPage generates the tables from what /metrics says about itself.
 func TestMetricsPage(t *testing.T) {
 	db, err := kvstore.Open("", nil)
@@ -140,11 +151,13 @@ func TestMetricsPage(t *testing.T) {
 		admin.Handler(db, &admin.Options{Authenticated: true, Metrics: process}).ServeHTTP(answer, httptest.NewRequest("GET", "/metrics", nil))
 		var rows strings.Builder
 		for _, m := range regexp.MustCompile(`# HELP (\w+) (.+)\n# TYPE \w+ (\w+)`).FindAllStringSubmatch(answer.Body.String(), -1) {
-			fmt.Fprintf(&rows, "| `%s` | %s | %s |\n", m[1], m[3], m[2])
+			name, help, kind := m[1], m[2], m[3]
+			require.Equal(t, documentedMetricType(name), kind, name)
+			fmt.Fprintf(&rows, "| `%s` | %s |\n", name, help)
 		}
 		return rows.String()
 	}
-	requireTable(t, "metrics.md", "| metric of a node | type | meaning |", rowsOf(nil))
+	requireTable(t, "metrics.md", "| metric of a node | meaning |", rowsOf(nil))
 
 	// These keep the order of their declaration, so that related metrics stay together.
 	process := append(s.metrics(), admin.CertificateExpiry("node", &x509.Certificate{})...)
@@ -153,5 +166,5 @@ func TestMetricsPage(t *testing.T) {
 	for _, m := range process {
 		ofProcess.WriteString(regexp.MustCompile("(?m)^\\| `" + m.Name + "`.*\n").FindString(all))
 	}
-	requireTable(t, "metrics.md", "| metric of the process | type | meaning |", ofProcess.String())
+	requireTable(t, "metrics.md", "| metric of the process | meaning |", ofProcess.String())
 }

@@ -160,7 +160,7 @@ func runSteps(t *testing.T, steps []step) {
 	}
 }
 
-// TestMigratingFromRedis follows docs/migrating-from-redis.md.
+// TestMigratingFromRedis follows the section "Migrating from Redis" of docs/redis.md.
 func TestMigratingFromRedis(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("jq"); err != nil && os.Getenv("CI") == "" {
@@ -174,7 +174,9 @@ func TestMigratingFromRedis(t *testing.T) {
 	require.NoError(t, err)
 	defer server.Close()
 	_, ownPort, _ := net.SplitHostPort(addr)
-	page := strings.NewReplacer("6379", redisPort, "7479", ownPort).Replace(readPage(t, "migrating-from-redis.md"))
+	_, section, found := strings.Cut(readPage(t, "redis.md"), "\n## Migrating from Redis\n")
+	require.True(t, found)
+	page := strings.NewReplacer("6379", redisPort, "7479", ownPort).Replace(section)
 	setUp := step{commands: "exec 2>&1; export KVSTORE_TIMEOUT=1m KVSTORE_ADDR=" + db.Addr() + "\n"}
 	runSteps(t, append([]step{setUp}, stepsOf(t, page)...))
 }
