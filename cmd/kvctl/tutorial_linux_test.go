@@ -74,7 +74,7 @@ func freePorts(t *testing.T, from int) int {
 }
 
 // TestTutorial follows docs/tutorial.md and then docs/backup.md in one shell. At the end it builds the tutorial's program
-// with the change that docs/production.md makes to it.
+// with the change that docs/deploying.md makes to it.
 func TestTutorial(t *testing.T) {
 	for _, program := range []string{"bash", "curl", "openssl"} {
 		if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") == "" {
@@ -93,7 +93,7 @@ func TestTutorial(t *testing.T) {
 		steps = append(steps, stepsOf(t, here.Replace(readPage(t, page)))...)
 	}
 	steps = withWritesDuringRehearsal(t, steps, httpPorts)
-	steps = append(steps, productionSteps(t, here.Replace(readPage(t, "production.md")))...)
+	steps = append(steps, productionSteps(t, here.Replace(readPage(t, "deploying.md")))...)
 	runSteps(t, steps)
 }
 
@@ -205,10 +205,10 @@ func withWritesDuringRehearsal(t *testing.T, steps []step, httpPorts int) []step
 	return slices.Concat(steps[:i], []step{before, steps[i], steps[i+1], after, steps[check]}, steps[i+2:])
 }
 
-// productionSteps are those of the page's first section, with its line put into main.go, and a start that only restores
-// from S3. The other sections need Kubernetes.
+// productionSteps are those of the page's first step, with its line put into main.go, and a start that only restores
+// from S3. The other steps need Kubernetes.
 func productionSteps(t *testing.T, page string) []step {
-	section, _, found := strings.Cut(page, "\n## 2.")
+	section, _, found := strings.Cut(page, "\n### 2.")
 	require.True(t, found)
 	edit := regexp.MustCompile("(?s)before the call of `FromEnv`:\n\n```go\n(.*?)```").FindStringSubmatch(section)
 	require.NotNil(t, edit)

@@ -1,9 +1,8 @@
 //go:build system || invariants
 
-// Package test runs the commands in deploy/README.md and docs/deploy.md, and the deployment, check and rehearsal
-// procedures in docs/production.md and docs/backup.md. It starts nodes from the files in deploy, and fakes Docker,
-// systemd, ssh and S3. For Kubernetes it runs the real control plane and kubectl, and fakes only the kubelets,
-// volumes, DNS and proxy.
+// Package test runs the commands in deploy/README.md and docs/deploying.md, and the check and rehearsal procedures in
+// docs/backup.md. It starts nodes from the files in deploy, and fakes Docker, systemd, ssh and S3. For Kubernetes it
+// runs the real control plane and kubectl, and fakes only the kubelets, volumes, DNS and proxy.
 //
 // It also checks that the service in examples/shop survives a rolling restart and the deletion of all its pods.
 // KVSTORE_TORTURE=1 adds the other scenarios in shop_linux_test.go.

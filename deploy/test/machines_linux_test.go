@@ -47,11 +47,14 @@ exec curl -sS --fail-with-body --unix-socket /run/systemd.sock -G --data-urlenco
 `
 )
 
-// TestMachines runs all commands of docs/deploy.md, in one shell.
+// TestMachines runs all commands that docs/deploying.md has for systemd, in one shell.
 func TestMachines(t *testing.T) {
 	t.Parallel()
 	need(t, "curl", "promtool")
-	page, clone, n, machines := read(t, repository, "docs/deploy.md"), newClone(t), newNetwork(t), newDir(t)
+	_, page, found := strings.Cut(read(t, repository, "docs/deploying.md"), "\n## On machines with systemd\n")
+	require.True(t, found)
+	page, _, _ = strings.Cut(page, "\n## ")
+	clone, n, machines := newClone(t), newNetwork(t), newDir(t)
 	all := map[string]*machine{}
 	for i, name := range []string{"kv1", "kv2", "kv3"} {
 		all[name] = newMachine(t, n, 2+i, machines, name+".example.com")
@@ -76,7 +79,7 @@ func TestMachines(t *testing.T) {
 		return succeed(t, cmd, compiling)
 	}
 	var l *load
-	for _, section := range strings.Split(page, "\n## ")[1:] {
+	for _, section := range strings.Split(page, "\n### ")[1:] {
 		heading, _, _ := strings.Cut(section, "\n")
 		before := map[string]*process{}
 		for name, m := range all {

@@ -18,11 +18,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// testNotes deploys the recommended set-up of docs/production.md. While that takes writes, it runs the rehearsal and
+// testNotes deploys the Kubernetes set-up of docs/deploying.md. While that takes writes, it runs the rehearsal and
 // the nightly check with the commands of docs/backup.md.
 func testNotes(t *testing.T, c *controlPlane) {
 	t.Parallel()
-	production, backup := read(t, repository, "docs/production.md"), read(t, repository, "docs/backup.md")
+	production, backup := read(t, repository, "docs/deploying.md"), read(t, repository, "docs/backup.md")
 	images := map[string]*image{"your-registry/notes:1": buildNotes(t, production), "your-registry/kvstore:1": buildImage(t, kvctlDockerfile)}
 	k := newCluster(t, c, 3, images)
 	b := newBucket(t, k.network)
@@ -69,7 +69,7 @@ func buildNotes(t *testing.T, production string) *image {
 	return m
 }
 
-// deployNotes runs the steps of docs/production.md from the secrets to the rollout. It also copies the manifests
+// deployNotes runs the steps of docs/deploying.md from the secrets to the rollout. It also copies the manifests
 // that docs/backup.md uses.
 func deployNotes(k *cluster, b *bucket, production string) {
 	t, commands := k.t, blocks(production, "sh")

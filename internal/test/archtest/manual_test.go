@@ -99,7 +99,7 @@ func TestNamedPagesExist(t *testing.T) {
 			}
 		}
 	}
-	assert.Contains(t, anchors(pages["docs/faults.md"]), "damaged-files", "kvctl names this section")
+	assert.Contains(t, anchors(pages["docs/troubleshooting.md"]), "damaged-files", "kvctl names this section")
 }
 
 func TestTheIndexHasEveryPage(t *testing.T) {
