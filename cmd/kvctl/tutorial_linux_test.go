@@ -25,7 +25,8 @@ import (
 
 var (
 	// pagePart matches a block of code with the line that introduces it, or an address to open in a browser.
-	pagePart = regexp.MustCompile("(?m)^(.*)\n\n```(\\w+)\n((?s:.*?))^```|<(http://127[^>]+)>")
+	// The introduction is empty for a block that directly follows another.
+	pagePart = regexp.MustCompile("(?m)(.*)\n\n```(\\w+)\n((?s:.*?))^```|<(http://127[^>]+)>")
 	saveAs   = regexp.MustCompile("Save this as `([\\w.]+)`:$")
 )
 
