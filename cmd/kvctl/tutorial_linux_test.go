@@ -156,7 +156,12 @@ func runSteps(t *testing.T, steps []step) {
 	outputs := strings.Split(runShell(t, script.String()), separator)
 	require.Len(t, outputs, len(steps)+1)
 	for i, s := range steps {
-		want := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(s.output)), `\.\.\.`, ".*")
+		want := regexp.QuoteMeta(strings.TrimSpace(s.output))
+		// An ellipsis on the first line also stands for no lines at all.
+		if rest, found := strings.CutPrefix(want, `\.\.\.`+"\n"); found {
+			want = "(.*\n)?" + rest
+		}
+		want = strings.ReplaceAll(want, `\.\.\.`, ".*")
 		require.Regexp(t, "(?s)^"+want+"$", strings.TrimSpace(outputs[i]), s.commands)
 	}
 }
