@@ -58,7 +58,7 @@ step_s3() {
 	done
 }
 
-# step_deploy tests the files in deploy and the commands in docs/deploy.md, with nodes in network namespaces. It needs
+# step_deploy tests the files in deploy and the commands in docs/deploying.md, with nodes in network namespaces. It needs
 # root. Compose and a Kubernetes API server come from conda-forge.
 step_deploy() {
 	local sudo= tools=${XDG_CACHE_HOME:-$HOME/.cache}/kvstore-deploy-tools

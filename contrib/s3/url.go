@@ -21,7 +21,7 @@ import (
 // no request, and all its errors match kvstore.ErrInvalid.
 //
 // Like the AWS tools, Open takes the credentials and any settings that the URL omits from the AWS_* environment
-// variables, and from the profile $AWS_PROFILE in ~/.aws/credentials and ~/.aws/config. docs/archive.md lists the
+// variables, and from the profile $AWS_PROFILE in ~/.aws/credentials and ~/.aws/config. docs/backup.md lists the
 // sources. Credentials are renewed before they expire, and reloaded when either file changes. The EC2 instance
 // metadata service is never queried; to use it, pass your own client to New. An unusable setting, such as a missing
 // profile, is ignored. It is reported to the default slog logger, and in the error of each failed request.

@@ -1,6 +1,6 @@
 # One pod that restores the archive of the running shop, to show that this works. docs/backup.md has the commands.
 # It has no KVSTORE_ARCHIVE, no seeds, no cluster key and another label than the shop's pods. So it only reads the
-# archive, and neither joins the cluster nor gets its requests. The program must open the bucket as docs/production.md shows.
+# archive, and neither joins the cluster nor gets its requests. The program must open the bucket as docs/deploying.md shows.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -40,7 +40,7 @@ func unreadableTableAdvice(t lsm.UnreadableTable, isReplicated bool) error {
 			"add .damaged to the name of %s, and start the node; writes and deletes that only this file had are then lost", t.Name)
 	}
 	return fmt.Errorf("tables cannot be read, and are kept; check that the volume of this node is mounted and sound. "+
-		"If the disk is permanently damaged, %s. See \"A table cannot be read\" in docs/faults.md: %w", wayOut, t.Err)
+		"If the disk is permanently damaged, %s. See \"A table cannot be read\" in docs/troubleshooting.md: %w", wayOut, t.Err)
 }
 
 // refusesWrites reports whether this node's volume is full, or its disk has failed or hangs.

@@ -3,7 +3,7 @@
 //	prometheus.MustRegister(kvprom.NewCollector(db))
 //
 // It exports the same series that package admin serves at /metrics, so the dashboard and alerts in
-// contrib/monitoring work with both packages. docs/monitoring.md lists the series.
+// contrib/monitoring work with both packages. docs/metrics.md lists the series.
 package kvprom
 
 import (

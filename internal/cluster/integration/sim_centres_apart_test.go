@@ -111,7 +111,7 @@ func TestSimConfinedIsNotReadyForQuorum(t *testing.T) {
 	})
 }
 
-// TestSimLocalSessions is the recipe of docs/zones.md: a logout in one centre wins against later renewals in the other.
+// TestSimLocalSessions is the recipe of docs/deploying.md: a logout in one centre wins against later renewals in the other.
 func TestSimLocalSessions(t *testing.T) {
 	use := func(db kvstore.KV) error {
 		for _, key := range []string{"session/1", "active/1"} {

@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// threeCentres is the third layout of docs/zones.md. The first two centres are near each other, and have a majority
+// threeCentres is the third layout of docs/deploying.md. The first two centres are near each other, and have a majority
 // of the owners. The third is far from both.
 func threeCentres() *kvtest.Options {
 	const nodesEach = 3
@@ -30,7 +30,7 @@ func threeCentres() *kvtest.Options {
 	}
 }
 
-// TestStrongCallsInThreeCentres follows the advice of docs/zones.md, and shows what happens without it.
+// TestStrongCallsInThreeCentres follows the advice of docs/deploying.md, and shows what happens without it.
 func TestStrongCallsInThreeCentres(t *testing.T) {
 	sim.RunWhenReady(t, threeCentres(), func(t *testing.T, c *kvtest.Cluster) {
 		near, far := c.Node(0).DB(), c.Node(8).DB()
