@@ -2,48 +2,11 @@
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { openPage, start } from "./harness.js";
+import { openPage } from "./harness.js";
+import { fitsEveryWidth, noUsage, sees, stage } from "./stage.js";
 
 /** @typedef {import("node:test").TestContext} TestContext */
-/** @typedef {import("playwright-core").Page} Page */
 /** @typedef {import("../console/api.js").State} State */
-
-/**
- * @param {TestContext} t
- * @param {...string} flags
- */
-async function stage(t, ...flags) {
-  const { match, child, stop } = await start(t, process.env.STAGE, flags, /(http:\S+\/console\/)\n/);
-  const tell = (/** @type {string[]} */ ...words) => child.stdin.write(`${JSON.stringify(words)}\n`);
-  return { url: match[1], tell, stop };
-}
-
-/**
- * Waits until an element has a text.
- * @param {Page} page
- * @param {string} selector
- * @param {RegExp | string} hasText
- */
-async function sees(page, selector, hasText) {
-  try {
-    await page.locator(selector, { hasText }).first().waitFor();
-  } catch (cause) {
-    throw new Error(`${selector} does not have ${hasText}; the page says:\n${await page.innerText("main")}`, { cause });
-  }
-}
-
-/** @param {Page} page */
-async function fitsEveryWidth(page) {
-  for (const width of [390, 768, 1920, 1280]) {
-    await page.setViewportSize({ width, height: 900 });
-    const tooWide = await page.evaluate(() => [document.documentElement, ...document.querySelectorAll(".panel, .scrolls")]
-      .filter((e) => e.scrollWidth > e.clientWidth + 1).map((e) => e.closest("[id]")?.id ?? "the page"));
-    assert.deepEqual(tooWide, [], `at ${width} px`);
-  }
-}
-
-/** @type {import("../console/api.js").Usage} */
-const noUsage = { exact: true, coverage: 1, total: { keys: 0, bytes: 0 }, other: { keys: 0, bytes: 0 }, prefixes: [], largest: [] };
 
 /** @param {TestContext} t */
 async function wellAndIll(t) {
