@@ -55,7 +55,7 @@ async function wellAndIll(t) {
     }
     await page.keyboard.press("Enter");
     await sees(page, "#journey .summary", "All 3 owners agree");
-    await sees(page, ".copies .value", `${markup}\\u{202e}longlong`);
+    await sees(page, ".copies .value", `"${markup.replaceAll('"', '\\"')}\\u202elonglong`);
     assert.equal(await page.locator("main img, #markup").count(), 0);
     assert.equal(await page.locator("#ring .needle circle").count(), 3);
     await fitsEveryWidth(page);
@@ -168,6 +168,9 @@ async function tokensAndMoves(t) {
   await sees(page, "#members [data-id=n4] .state", "joining");
   tell("stop", "n2");
   await sees(page, "#verdict", /n2 does not answer.*start/i);
+  await sees(page, "#move", "Rebalancing is blocked");
+  await sees(page, "#verdict", "The membership change is blocked");
+  assert.doesNotMatch(await page.innerText("#verdict"), /needs no action/);
   await sees(page, "#hot .problems", /Missing from this report: .*n2/);
   const [members, ring] = await Promise.all(["#members", "#ring"].map((panel) => page.locator(panel).boundingBox()));
   assert.ok(members && ring && members.y < ring.y, "a phone shows the members first");
@@ -283,7 +286,7 @@ async function unusualReports(t) {
   };
   await page.click("#usage [name=refresh]");
   await page.click("#usage [name=open]");
-  for (const panel of ["#hot", "#slow", "#usage"]) await sees(page, panel, '\\xff\\x00 › <img src="x">\\u{202e}long');
+  for (const panel of ["#hot", "#slow", "#usage"]) await sees(page, panel, String.raw`"\xff\x00" › "<img src=\"x\">\u202elong`);
   await sees(page, "#hot .problems", /^Only keys that your token may read/);
   await sees(page, "#slow tr", /hidden key.*Failed: timeout/);
   await sees(page, "#usage", /n2 \(no answer\).*Only 50 % of the partitions.*estimate.*Other prefixes/s);

@@ -1,7 +1,7 @@
 // Renders the replicas of one key, as a text summary and as one card per owner.
 
 import { h } from "./dom.js";
-import { bytes, duration, listed, plural, text, time } from "./format.js";
+import { bytes, dateAndTime, duration, listed, plural, text, time } from "./format.js";
 import { colourOf } from "./ring.js";
 
 /** @typedef {import("./api.js").Copy} Copy */
@@ -13,7 +13,17 @@ const lacking = { absent: "Holds nothing.", tombstone: "Holds a tombstone: the k
 const shownLines = 6;
 
 /** @param {import("./api.js").Item} item */
-export const valueOf = (item) => [item.kind && h("span", { class: "muted" }, `${item.kind} `), text(item.value ?? ""), item.cut && "…"];
+export function valueOf({ kind, value, cut }) {
+  // The node has already quoted the strings in a counter, set or map.
+  const content = kind ? [h("span", { class: "muted" }, `${kind} `), h("bdi", { class: "text" }, String(value))] : [text(value ?? "", true)];
+  return [...content, cut && "…"];
+}
+
+/**
+ * Reports whether a majority of the owners answered. Otherwise the others may hold a write that none of these has seen.
+ * @param {Copy[]} copies
+ */
+const hasQuorum = (copies) => copies.filter((c) => !c.error).length > copies.length / 2;
 
 /**
  * Returns the most up-to-date copy, or undefined if no owner responded.
@@ -22,14 +32,15 @@ export const valueOf = (item) => [item.kind && h("span", { class: "muted" }, `${
 export const newest = (copies) => copies.find((c) => !c.error && !c.behindSince) ?? copies.find((c) => !c.error);
 
 /**
- * Summarizes the state of all owners in one or two sentences.
+ * Summarizes the state of all owners in a few sentences.
  * @param {Copy[]} copies
  */
 export function summary(copies) {
   const names = (/** @type {Copy[]} */ some) => listed(some.map((c) => c.node));
   const [silent, answered] = [copies.filter((c) => c.error), copies.filter((c) => !c.error)];
   const behind = copies.filter((c) => c.behindSince);
-  const silence = silent.length > 0 ? ` ${names(silent)} could not be read.` : "";
+  const doubt = hasQuorum(copies) ? "" : " Without a quorum of answers, the console cannot tell whether a replica is up to date.";
+  const silence = silent.length > 0 ? ` ${names(silent)} could not be read.${doubt}` : "";
   if (answered.length === 0) return "No replica of this key could be read.";
   if (behind.length > 0) return `${names(behind)} ${behind.length > 1 ? "have stale replicas" : "has a stale replica"}.${silence}`;
   const { state, item } = answered[0];
@@ -67,13 +78,14 @@ function holding({ state, item, error }) {
 }
 
 /** @param {Copy} c */
-function facts({ item, clock }) {
+function facts({ state, item, clock, modified, expires }) {
   const ticks = clock ?? [];
   /** @type {[string, import("./dom.js").Child | import("./dom.js").Child[]][]} */
   const all = [
     ["Size", item.value !== null && bytes(item.size)],
     ["Siblings", item.siblings && `${item.siblings.length}${item.kind ? ", merged" : ""}`],
-    ["Expires", item.expires && time(item.expires)],
+    [state === "tombstone" ? "Deleted" : "Written", modified && dateAndTime(modified)],
+    [state === "expired" ? "Expired" : "Expires", expires && dateAndTime(expires)],
     ["Clock", ticks.length > 0 && [
       ...ticks.slice(0, shownLines).map((t) => h("span", { class: "tick" }, h("code", null, t.writer), ` ${time(t.time, true)}`)),
       ticks.length > shownLines && `and ${plural(ticks.length - shownLines, "more writer")}`]],
@@ -86,8 +98,9 @@ function facts({ item, clock }) {
  * @param {number} now
  */
 export function cards(copies, now) {
+  const notStale = hasQuorum(copies) ? ["good", "up to date"] : ["warn", "cannot tell"];
   return h("ol", { class: "copies", "aria-label": "Owners" }, copies.map((c) => {
-    const [tone, word] = c.error ? ["bad", c.state] : c.behindSince ? ["warn", "stale"] : ["good", "up to date"];
+    const [tone, word] = c.error ? ["bad", c.state] : c.behindSince ? ["warn", "stale"] : notStale;
     return h("li", { "data-node": c.node, "data-tone": tone },
       h("div", { class: "head" }, h("h3", null, h("span", { class: `dot ${colourOf(c.node)}` }), c.node), h("span", { class: `badge ${tone}` }, word)),
       holding(c), facts(c), standing(c, now));

@@ -1,6 +1,7 @@
 // Formats numbers, times, keys and values for display.
 
 import { h } from "./dom.js";
+import { notation } from "./notation.js";
 
 /** The placeholder for a missing number. */
 export const none = "–";
@@ -55,19 +56,20 @@ export function time(when, exact) {
   return date.toDateString() === new Date().toDateString() ? text : `${day.format(date)}, ${text}`;
 }
 
+/**
+ * Formats a date and time in the local time zone.
+ * @param {string} when
+ */
+export const dateAndTime = (when) => `${day.format(new Date(when))}, ${timeOfDay.format(new Date(when))}`;
+
 /** @param {string[]} names */
 export const listed = (names) => new Intl.ListFormat("en-GB").format(names);
 
 /**
- * Renders a key or value as text. It escapes binary data, and characters that are invisible or change the text
- * direction.
+ * Renders a key or value.
  * @param {import("./api.js").Bytes} value
+ * @param {boolean} [multiline] keeps line breaks and tabs, instead of escaping them
  */
-export function text(value) {
-  /** @param {string} c */
-  const hex = (c) => (c.codePointAt(0) ?? 0).toString(16).padStart(2, "0");
-  const shown = typeof value === "string"
-    ? value.replace(/[^\P{Cc}\n\t]|[\p{Bidi_Control}\u200b\ufeff]/gu, (c) => `\\u{${hex(c)}}`)
-    : atob(value.base64).replace(/[^ -~]/g, (c) => `\\x${hex(c)}`);
-  return shown ? h("bdi", { class: "text" }, shown) : h("span", { class: "muted" }, "(empty)");
+export function text(value, multiline) {
+  return value === "" ? h("span", { class: "muted" }, "(empty)") : h("bdi", { class: "text" }, notation(value, multiline));
 }

@@ -5,6 +5,7 @@ import { ask, Refusal, setToken } from "./api.js";
 import { cards, newest, summary, valueOf } from "./copies.js";
 import { find, h, show } from "./dom.js";
 import { bytes, listed, plural, text, time } from "./format.js";
+import { notation, parameter, toParameter } from "./notation.js";
 import { markKey } from "./ring.js";
 
 /** How many changes of a key are listed. */
@@ -52,15 +53,15 @@ function drawJourney({ place, copies, time: now }) {
   const note = h("p", { class: "note muted" }, "This view triggers no read repair. The vector clock lists each writer's latest write that the replica has seen.");
   draw(summary(copies), place, cards(copies, now), note, changes.length > 1 && h("div", { class: "changes" },
     h("h3", null, "Changes that this page has seen"),
-    h("ol", null, changes.map(({ time: seen, copy: { item, state } }) => h("li", null,
-      h("time", { class: "muted" }, time(item.modified ?? seen)),
+    h("ol", null, changes.map(({ time: seen, copy: { item, state, modified } }) => h("li", null,
+      h("time", { class: "muted" }, time(modified ?? seen)),
       item.value === null ? h("span", { class: "muted" }, state === "tombstone" ? "deleted" : state) : h("span", null, valueOf(item)))))));
 }
 
 /** @param {import("./api.js").Listing} listing */
 function drawListing({ items, next, partial, unfinished }) {
-  const group = wanted().get("group");
-  const prefix = wanted().get("prefix");
+  const group = parameter(query(), "group");
+  const prefix = parameter(query(), "prefix");
   const where = [
     prefix ? [" with the prefix ", text(prefix)] : [],
     group === null ? (partial ? " that your grant may read" : " in the store") : [" in the group ", text(group)],
@@ -124,22 +125,36 @@ async function refresh() {
   }
 }
 
-function follow() {
+/**
+ * Returns the text of a field that holds the given parameter.
+ * @param {import("./api.js").Bytes | null} value
+ */
+const fieldText = (value) => (value === null ? "" : notation(value));
+
+/** Scrolls no further than it takes to show the panel, and the beginning of its list. */
+function reveal() {
+  const panel = find("#journey");
+  panel.scrollIntoView({ block: panel.offsetHeight < innerHeight ? "nearest" : "start" });
+  panel.querySelector(".scrolls")?.scrollTo(0, 0);
+}
+
+async function follow() {
   changes = [];
   // A token that was denied access to the previous key may have access to this key.
   refused = "";
   unlock.hidden = true;
-  input("key").value = wanted().get("key") ?? wanted().get("prefix") ?? "";
-  input("group").value = wanted().get("group") ?? "";
+  input("key").value = fieldText(parameter(query(), "key") ?? parameter(query(), "prefix"));
+  input("group").value = fieldText(parameter(query(), "group"));
   // The focused link is about to be removed, so move the focus to the heading.
   if (find("#journey .body").contains(document.activeElement)) find("#journey h2").focus();
-  void refresh();
+  await refresh();
+  if (query()) reveal();
 }
 
-/** @param {Record<string, string>} fields */
+/** @param {Record<string, string>} fields in the notation that the user types */
 function go(fields) {
   const group = input("group").value;
-  const next = String(new URLSearchParams(group ? { ...fields, group } : fields));
+  const next = Object.entries(group ? { ...fields, group } : fields).map(([name, typed]) => `${name}=${toParameter(typed)}`).join("&");
   if (next === query()) void refresh();
   else location.hash = next;
 }
@@ -153,7 +168,7 @@ export function showJourney(state) {
   const first = showsKeys === undefined;
   showsKeys = state.showsKeys;
   input("browse").hidden = !showsKeys;
-  if (first) follow();
+  if (first) void follow();
   else if ((wanted().has("key") || failed) && !waiting) void refresh();
 }
 
@@ -168,6 +183,21 @@ export function askForKeysToken() {
   find("#journey .unlock input").focus();
 }
 
+/**
+ * Returns why a token cannot be used for keys, or "" if it can.
+ * @param {string} token
+ */
+async function checkKeysToken(token) {
+  try {
+    await ask("top", "keys", token);
+  } catch (error) {
+    if (!(error instanceof Refusal)) throw error;
+    if (error.status === 401) return "The node does not accept that token for keys.";
+    // Any other error leaves the token usable: its grant may allow only some keys, or the node may be back soon.
+  }
+  return "";
+}
+
 const browse = () => go(input("key").value ? { prefix: input("key").value } : { browse: "" });
 
 form.addEventListener("submit", (event) => {
@@ -176,10 +206,18 @@ form.addEventListener("submit", (event) => {
   else browse();
 });
 input("browse").addEventListener("click", browse);
-unlock.addEventListener("submit", (event) => {
+unlock.addEventListener("submit", async (event) => {
   event.preventDefault();
-  setToken("keys", String(new FormData(unlock).get("token")));
+  const token = String(new FormData(unlock).get("token")).trim();
+  const alert = find("#journey .unlock [role=alert]");
   unlock.reset();
+  show(alert);
+  const problem = await checkKeysToken(token);
+  if (problem) {
+    show(alert, problem);
+    return;
+  }
+  setToken("keys", token);
   unlock.hidden = true;
   refused = "";
   find("#journey h2").focus();

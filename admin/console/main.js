@@ -35,6 +35,7 @@ let paused = false, asking = false, measuring = false, timer = 0;
 async function showState(state) {
   const { status } = state, members = membersOf(state);
   await showRing(status.Epoch, members);
+  if (paused) return; // The user paused while the state was on its way.
   if (!latest && state.module) void extend(state.module);
   latest = state;
   past.add(state);
@@ -82,12 +83,26 @@ function showRefusal({ status, message }) {
     find("#sign-in input").focus();
     return;
   }
+  // A proxy answers 502 if it reaches no node, and the only member has no others to turn to.
+  const mayHaveOthers = status !== 502 && (latest?.members.length ?? 0) > 1;
+  const advice = mayHaveOthers ? "The cluster may be healthy: open the console of another member. " : "";
   const since = latest ? ` What you see below is from ${time(latest.time)}.` : "";
   showFindings([{
     tone: "bad",
     says: status === 0 ? `${latest?.status.NodeID ?? "The node"} is not responding.` : `The node cannot report its status: ${message}.`,
-    remedy: `The cluster may be healthy: open the console of another member. This page keeps trying.${since}`,
+    remedy: `${advice}This page keeps trying.${since}`,
   }], latest?.status.Cluster);
+}
+
+/**
+ * Replaces the verdict, which may no longer be true. The problems stay, because the user may have paused to read them.
+ * @param {State} state
+ */
+function showPaused(state) {
+  showFindings([
+    { tone: "paused", says: `Paused. What you see is from ${time(state.time)}.`, remedy: "Resume to see how the cluster is now." },
+    ...state.verdict.filter((f) => f.tone !== "good"),
+  ], state.status.Cluster);
 }
 
 /** Asks the node to measure the members' load. The results arrive with the next state. */
@@ -107,7 +122,7 @@ async function refresh() {
     void measure();
   } catch (error) {
     if (!(error instanceof Refusal)) throw error;
-    showRefusal(error);
+    if (!paused) showRefusal(error);
   } finally {
     asking = false;
     // Poll sooner the second time, because rates and loads appear only with the second state.
@@ -126,6 +141,7 @@ pause.addEventListener("click", () => {
   paused = !paused;
   pause.classList.toggle("primary", paused);
   show(pause, paused ? "Resume" : "Pause");
+  if (paused && latest) showPaused(latest);
   void refresh();
 });
 document.addEventListener("visibilitychange", refresh);

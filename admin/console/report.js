@@ -2,7 +2,7 @@
 
 import { ask, Refusal, tokenFor } from "./api.js";
 import { find, h, show } from "./dom.js";
-import { none, text } from "./format.js";
+import { none, text, time } from "./format.js";
 import { askForKeysToken, focusJourney } from "./journey.js";
 
 /** @typedef {import("./dom.js").Child} Child */
@@ -23,6 +23,8 @@ export class ReportPanel {
   #token;
   #loading = false;
   #denied = false;
+  /** When the latest request failed or returned a partial report, or undefined if it did neither. @type {number | undefined} */
+  #incompleteAt;
 
   /**
    * @param {string} selector
@@ -31,6 +33,7 @@ export class ReportPanel {
   constructor(selector, render) {
     this.body = find(`${selector} .body`);
     this.problems = find(`${selector} .problems`);
+    this.loaded = find(`${selector} .loaded`);
     this.render = render;
     find(selector).addEventListener("click", ({ target }) => {
       if (!(target instanceof Element)) return;
@@ -42,6 +45,14 @@ export class ReportPanel {
   /** Reports whether the panel has not yet sent a request with the current token. */
   hasNewToken() {
     return this.#token !== tokenFor("keys");
+  }
+
+  /**
+   * Reports whether the latest request failed or returned a partial report, at least the given time ago.
+   * @param {number} milliseconds
+   */
+  isIncompleteFor(milliseconds) {
+    return this.#incompleteAt !== undefined && performance.now() - this.#incompleteAt >= milliseconds;
   }
 
   /**
@@ -63,7 +74,10 @@ export class ReportPanel {
     if (request !== this.#requests) return;
     this.#loading = false;
     this.#denied = result instanceof Refusal && [401, 403].includes(result.status);
+    const isIncomplete = result instanceof Refusal || isPartial(result);
+    this.#incompleteAt = isIncomplete ? performance.now() : undefined;
     this.body.removeAttribute("aria-busy");
+    show(this.loaded, !(result instanceof Refusal) && `As of ${time(Date.now())}.`);
     if (!(result instanceof Refusal)) {
       show(this.problems, omissions(result));
       show(this.body, this.render(result));
@@ -78,9 +92,13 @@ export class ReportPanel {
   }
 
   showDisabled() {
+    show(this.loaded);
     show(this.body, empty("This console shows no keys. The program that serves it can allow that with admin.Options.Keys."));
   }
 }
+
+/** @param {import("./api.js").Report & { coverage?: number }} report */
+const isPartial = ({ missing = [], coverage = 1 }) => missing.length > 0 || coverage < 1;
 
 /**
  * Describes what a report leaves out.

@@ -1,5 +1,5 @@
 // Renders keys and bytes by prefix, and the largest keys and groups. Sampling takes each member about a second, so the
-// report is loaded once, and again only when the user asks.
+// report is loaded once, and again only when the user asks, or if it failed or was partial.
 
 import { bar, find, h, show } from "./dom.js";
 import { bytes, count, percent, plural, text } from "./format.js";
@@ -8,6 +8,8 @@ import { empty, nameOf, ReportPanel, table } from "./report.js";
 /** @typedef {import("./api.js").PrefixUsage} PrefixUsage */
 
 const maxLargest = 20;
+/** How many polls of the state pass before a failed or partial report is loaded again. */
+const pollsPerRetry = 5;
 
 /** The prefixes that the user has opened, outermost first. @type {PrefixUsage[]} */
 let path = [];
@@ -40,9 +42,11 @@ function labelOf({ prefix, truncated, query }) {
 /** @param {import("./api.js").Usage} report */
 function usage({ exact, coverage, total, other, prefixes, largest }) {
   shown = prefixes;
+  if (coverage === 0) return h("p", { class: "notice bad" }, "No partition could be read, so the usage is unknown.");
   const partial = coverage < 1 && h("p", { class: "notice warn" }, `Only ${percent(Math.min(coverage, 0.99))} of the partitions could be read.`);
   if (total.keys === 0 && largest.length === 0) {
-    return h("div", null, partial, empty(exact ? "There are no keys here." : "The sample contains no keys here."));
+    if (partial) return h("div", null, partial, empty("No keys were found in those partitions."));
+    return empty(exact ? "There are no keys here." : "The sample contains no keys here.");
   }
   return h("div", null,
     partial,
@@ -63,19 +67,22 @@ function usage({ exact, coverage, total, other, prefixes, largest }) {
 
 const panel = new ReportPanel("#usage", usage);
 
+const request = () => `usage?${path.at(-1)?.query ?? ""}`;
+
 function load() {
   const labels = ["All keys", ...path.map((row) => text(row.prefix))];
   show(find("#usage nav"), labels.map((label, depth) =>
     h("button", { type: "button", name: "back", value: depth, "aria-current": depth === path.length && "location" }, label)));
   panel.body.setAttribute("aria-busy", "true");
-  void panel.load(`usage?${path.at(-1)?.query ?? ""}`);
+  void panel.load(request());
 }
 
 /** @param {import("./api.js").State} state */
-export function showUsage({ showsKeys }) {
+export function showUsage({ showsKeys, pace }) {
   find("#usage [name=refresh]").hidden = !showsKeys;
   if (!showsKeys) panel.showDisabled();
   else if (panel.hasNewToken()) load();
+  else if (panel.isIncompleteFor(pollsPerRetry * pace)) panel.poll(request());
 }
 
 find("#usage").addEventListener("click", ({ target }) => {

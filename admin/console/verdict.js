@@ -5,13 +5,13 @@ import { count, duration, figure, none, time } from "./format.js";
 import { callsBetween, percentile, rateOf } from "./past.js";
 
 /** Each severity has a symbol, so that no information is conveyed by colour alone. */
-const signs = { good: "✓", busy: "↻", warn: "!", bad: "✕" };
+const signs = { good: "✓", busy: "↻", warn: "!", bad: "✕", paused: "‖" };
 
-/** @param {import("./api.js").Tone} tone */
+/** @param {keyof typeof signs} tone */
 export const sign = (tone) => h("span", { class: `sign ${tone}`, "aria-hidden": "true" }, signs[tone]);
 
 /**
- * @param {import("./api.js").Finding[]} findings the worst first
+ * @param {{ tone: keyof typeof signs, says: string, remedy: string }[]} findings the worst first
  * @param {string} [cluster]
  */
 export function showFindings([first, ...others], cluster = "kvstore") {

@@ -10,6 +10,7 @@ import (
 	"log"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"sync"
 	"time"
@@ -132,6 +133,21 @@ func obey(db *kvstore.DB, verb string, args []string) {
 	case "binary": // GROUP
 		retry(func() (kvstore.Version, error) {
 			return db.Put(ctx, kvstore.Group(args[0]).Key("\xff\x00"), []byte("\xfe\x01"))
+		})
+	case "raw": // KEY VALUE, both percent-encoded
+		key := must(url.PathUnescape(args[0]))
+		value := must(url.PathUnescape(args[1]))
+		retry(func() (kvstore.Version, error) { return db.Put(ctx, key, []byte(value), kvstore.All) })
+	case "expiring": // KEY DURATION
+		ttl := kvstore.TTL(must(time.ParseDuration(args[1])))
+		retry(func() (kvstore.Version, error) { return db.Put(ctx, args[0], []byte("brief"), ttl) })
+	case "delete": // KEY
+		retry(func() (kvstore.Version, error) { return kvstore.Version{}, db.Delete(ctx, args[0]) })
+	case "map": // KEY
+		m := db.Map(args[0])
+		retry(func() (kvstore.Version, error) { return kvstore.Version{}, m.Put(ctx, "f1", []byte("<b>")) })
+		retry(func() (kvstore.Version, error) {
+			return kvstore.Version{}, m.Set("tags").Update(ctx, []string{"<new>", "\xff"}, nil)
 		})
 	case "heat": // KEY
 		for range 2000 {

@@ -1,0 +1,74 @@
+// What the console says when its data is partial, old or missing.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { openPage } from "./harness.js";
+import { noUsage, sees, stage } from "./stage.js";
+
+/** @typedef {{ status?: number, json: object }} Answer */
+
+test("partial, old and missing data", { timeout: 240_000 }, async (t) => {
+  const { url } = await stage(t, "-members", "1");
+  /** @type {import("../console/api.js").State} */
+  const lone = { ...await (await fetch(`${url}api/state`)).json(), pace: 200 };
+  lone.verdict = [{ tone: "good", says: "All is well.", remedy: "" }];
+  const member = lone.status.Members?.[0];
+  const pair = { ...lone, members: [...lone.members, ...lone.members], status: { ...lone.status, Members: [member, { ...member, ID: "n2", Self: false }] } };
+
+  /** The answers of the node, by the last part of their paths. A request without one fails. @type {Record<string, Answer | undefined>} */
+  const answers = { state: { json: lone }, usage: { json: { ...noUsage, coverage: 0 } } };
+  const requests = { state: 0, usage: 0 };
+  const page = await openPage(t, url, {
+    allow: /status of 50[23]|ERR_FAILED/,
+    prepare: (page) => page.route(/\/api\/(state|usage)/, (route) => {
+      const name = route.request().url().includes("/api/state") ? "state" : "usage";
+      requests[name]++;
+      const answer = answers[name];
+      return answer ? route.fulfill(answer) : route.abort();
+    }),
+  });
+
+  await t.test("usage is loaded again until it is complete", async () => {
+    await sees(page, "#usage", "No partition could be read");
+    assert.doesNotMatch(await page.innerText("#usage"), /no keys/i);
+    answers.usage = { status: 503, json: { message: "not ready" } };
+    await sees(page, "#usage", "could not be loaded: not ready");
+    answers.usage = { json: { ...noUsage, coverage: 0.5 } };
+    await sees(page, "#usage", /Only 50 %.*No keys were found in those partitions/);
+    answers.usage = { json: { ...noUsage, missing: [{ node: "n2", reason: "no answer" }] } };
+    await sees(page, "#usage", "Missing from this report: n2");
+    answers.usage = { json: { ...noUsage, total: { keys: 7, bytes: 70 } } };
+    await sees(page, "#usage", "in 7 keys");
+
+    const before = { ...requests };
+    while (requests.state < before.state + 10) await page.waitForResponse(/api\/state/);
+    assert.equal(requests.usage, before.usage, "a complete report is not loaded again");
+  });
+
+  await t.test("reports show their time", async () => {
+    for (const panel of ["#hot", "#slow", "#usage"]) await sees(page, panel, /As of .*\d\d:\d\d:\d\d/);
+  });
+
+  await t.test("a paused page shows its time and no green verdict", async () => {
+    await page.click("#pause");
+    await sees(page, "#verdict h1", /^Paused\. What you see is from .*\d\d:\d\d:\d\d/);
+    assert.equal(await page.locator("#verdict .good").count(), 0);
+    assert.doesNotMatch(await page.title(), /✓/);
+    await page.click("#pause");
+    await sees(page, "#verdict h1", "All is well");
+  });
+
+  await t.test("another member is recommended only if one may be serving", async () => {
+    answers.state = undefined;
+    await sees(page, "#verdict h1", "n1 is not responding");
+    assert.doesNotMatch(await page.innerText("#verdict"), /may be healthy|another member/);
+
+    answers.state = { json: pair };
+    await sees(page, "#members", "n2");
+    answers.state = undefined;
+    await sees(page, "#verdict", "The cluster may be healthy: open the console of another member");
+    answers.state = { status: 502, json: { error: "unavailable", message: "no node is serving" } };
+    await sees(page, "#verdict h1", "no node is serving");
+    assert.doesNotMatch(await page.innerText("#verdict"), /may be healthy|another member/);
+  });
+});

@@ -1,0 +1,78 @@
+// The notation for keys and values, on the page and in its fields. Plain text stands for itself. Anything else is
+// written as a Go string literal, such as "id\xff\n". Text that looks like such a literal is quoted too, so that no two
+// values look the same.
+
+/** @typedef {import("./api.js").Bytes} Bytes */
+
+/** Matches the literals of this notation, which are either empty or contain an escape. */
+const literal = /^"(.*\\.*)?"$/s;
+/** Matches the characters that are invisible or change the direction of the text. */
+const invisible = /[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu;
+const escapeSequence = /(\\(?:[abfnrtv"\\]|x\p{AHex}{2}|u\p{AHex}{4}|U00(?:0\p{AHex}|10)\p{AHex}{4}))/u;
+
+/** @type {Record<string, string>} */
+const charactersByLetter = { a: "\x07", b: "\b", f: "\f", n: "\n", r: "\r", t: "\t", v: "\v", '"': '"', "\\": "\\" };
+const lettersByCharacter = new Map(Object.entries(charactersByLetter).map(([letter, c]) => [c, letter]));
+
+/**
+ * @param {number} n
+ * @param {number} digits
+ */
+const hex = (n, digits) => n.toString(16).padStart(digits, "0");
+
+/** @param {string} c a character below U+0100, which stands for a byte */
+const escapeByte = (c) => `\\${lettersByCharacter.get(c) ?? `x${hex(c.charCodeAt(0), 2)}`}`;
+
+/** @param {string} c */
+const escapeCharacter = (c) => (c < "\x80" ? escapeByte(c) : `\\u${hex(c.charCodeAt(0), 4)}`);
+
+/**
+ * Returns the notation for a key or value.
+ * @param {Bytes} value
+ * @param {boolean} [multiline] lets line breaks and tabs count as plain text
+ */
+export function notation(value, multiline) {
+  if (typeof value !== "string") return `"${atob(value.base64).replace(/[^ -~]|["\\]/g, escapeByte)}"`;
+  const checked = multiline ? value.replace(/\r?\n|\t/g, "") : value;
+  const isPlain = value !== "" && checked.search(invisible) < 0 && !literal.test(checked);
+  return isPlain ? value : `"${value.replace(/["\\]/g, escapeByte).replace(invisible, escapeCharacter)}"`;
+}
+
+/** @param {string} text */
+const encodeText = (text) => encodeURIComponent(text.toWellFormed());
+
+/** @param {string} sequence a match of escapeSequence */
+function encodeEscape(sequence) {
+  const letter = sequence[1];
+  const digits = sequence.slice(2);
+  if (letter === "x") return `%${digits.toUpperCase()}`;
+  return encodeText(digits ? String.fromCodePoint(parseInt(digits, 16)) : charactersByLetter[letter]);
+}
+
+/**
+ * Converts the notation to the value of a URL parameter.
+ * @param {string} typed
+ */
+export function toParameter(typed) {
+  if (!literal.test(typed)) return encodeText(typed);
+  // The pattern captures the escapes, so split returns them at the odd positions.
+  const parts = typed.slice(1, -1).split(escapeSequence);
+  return parts.map((part, i) => (i % 2 === 1 ? encodeEscape(part) : encodeText(part))).join("");
+}
+
+/**
+ * Returns a parameter of a URL query, or null if there is none. URLSearchParams would lose bytes that are not UTF-8.
+ * @param {string} query
+ * @param {string} name
+ * @returns {Bytes | null}
+ */
+export function parameter(query, name) {
+  const pair = query.split("&").find((p) => p.split("=")[0] === name);
+  if (pair === undefined) return null;
+  const encoded = pair.slice(name.length + 1).replaceAll("+", " ");
+  try {
+    return decodeURIComponent(encoded);
+  } catch {
+    return { base64: btoa(encoded.replace(/%(\p{AHex}{2})/gu, (_, digits) => String.fromCharCode(parseInt(digits, 16)))) };
+  }
+}
