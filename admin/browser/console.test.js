@@ -47,7 +47,7 @@ async function wellAndIll(t) {
       assert.ok(Date.now() - began < 60_000, "the keys are not listed");
       await page.keyboard.press("Enter"); // which lists again, until the writes have arrived
     }
-    await sees(page, ".keys tr", "\\xff\\x00\\xfe\\x01");
+    await sees(page, ".keys tr", String.raw`"\xff\x00""\xfe\x01"`);
     await fitsEveryWidth(page);
     for (let tabs = 0; !(await page.locator(".keys a:focus", { hasText: markup }).count()); tabs++) {
       assert.ok(tabs < 6, "Tab does not reach the key");
