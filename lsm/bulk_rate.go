@@ -19,7 +19,7 @@ const (
 )
 
 // AllowedBulkRate returns the bytes per second of bulk writes that the tree can sustain, or 0 if there is no limit.
-func (t *Tree) AllowedBulkRate() uint64 { return t.pacing.bulkRate.at(t.timeSinceOpen()) }
+func (t *Tree) AllowedBulkRate() uint64 { return t.pacer.bulkRate.at(t.timeSinceOpen()) }
 
 // A bulkRate is the latest result of allowedBulkRate. Its times count from Open.
 type bulkRate struct {

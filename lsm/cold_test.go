@@ -74,11 +74,11 @@ func TestCold(t *testing.T) {
 	x := ordeal{
 		disk: disk, options: cooling,
 		act: func(tree *Tree) error {
-			tree.activity.timer.Stop() // at rest the table with the dropped range is trimmed, and hot again
+			tree.pacer.activity.timer.Stop() // at rest the table with the dropped range is trimmed, and hot again
 			return tree.moveColdTables()
 		},
 		check: func(t testing.TB, at string, tree *Tree, done bool) {
-			tree.activity.timer.Stop()
+			tree.pacer.activity.timer.Stop()
 			c.exactly(t, at, tree)
 			m := tree.Metrics()
 			require.Equal(t, m.TableBytes, m.HotBytes+m.ColdBytes)
@@ -90,7 +90,7 @@ func TestCold(t *testing.T) {
 			disk = disk.CrashSynced()
 			tree, err := Open("db", cooling(disk))
 			require.NoError(t, err, at)
-			tree.activity.timer.Stop()
+			tree.pacer.activity.timer.Stop()
 			require.NoError(t, tree.moveColdTables(), at)
 			require.Len(t, filesOf(t, disk, coldHome, ".table"), 2, at)
 			require.NoError(t, tree.Checkpoint("copy"), at)
@@ -152,7 +152,7 @@ func TestColdFull(t *testing.T) {
 func TestColdMissing(t *testing.T) {
 	disk, c := bottomDisk(t)
 	tree := open(t, cooling(disk))
-	tree.activity.timer.Stop() // at rest the table with the dropped range is trimmed
+	tree.pacer.activity.timer.Stop() // at rest the table with the dropped range is trimmed
 	require.NoError(t, tree.moveColdTables())
 	dropped := slices.Collect(maps.Keys(tree.manifest.State().Dropped))
 	require.Len(t, dropped, 1)
@@ -191,7 +191,7 @@ func TestColdDamage(t *testing.T) {
 	require.NoError(t, disk.Corrupt(hot[0], 60, 1))
 	o := cooling(disk)
 	tree := open(t, o)
-	tree.activity.timer.Stop()                    // at rest the table with the dropped range is trimmed
+	tree.pacer.activity.timer.Stop()              // at rest the table with the dropped range is trimmed
 	if err := tree.moveColdTables(); err != nil { // nil when the background met it before
 		require.ErrorIs(t, err, ErrCorrupt)
 	}
@@ -260,7 +260,7 @@ func TestColdUnmounted(t *testing.T) {
 	o.pick, o.MaxOpenFiles, o.CacheBytes = neverPick, 1, -1
 	age := keepYoung(o)
 	tree := open(t, o)
-	tree.activity.timer.Stop() // at rest the table with the dropped range is trimmed
+	tree.pacer.activity.timer.Stop() // at rest the table with the dropped range is trimmed
 	v := tree.acquireVersion(0)
 	for f := range v.tables() {
 		f.walCopiesUntil = 7
@@ -301,7 +301,7 @@ func TestColdLocked(t *testing.T) {
 	o := cooling(disk)
 	age := keepYoung(o)
 	tree := open(t, o)
-	tree.activity.timer.Stop() // at rest the table with the dropped range is trimmed
+	tree.pacer.activity.timer.Stop() // at rest the table with the dropped range is trimmed
 	o = cooling(disk)
 	ageOther := keepYoung(o)
 	other, err := Open("copy", o)

@@ -196,7 +196,7 @@ func (t *Tree) pickTableToTrim(v *version, availableBytes int64) *compactionJob 
 // considers only tables that the fits function accepts.
 func (t *Tree) bestTableToTrim(v *version, fits func(bytes, freedBytes int64) bool) (j *compactionJob) {
 	refusingPuts := t.space.refusingPuts.Load()
-	if len(v.dropped) == 0 || (!refusingPuts && !t.activity.idle.Load()) {
+	if len(v.dropped) == 0 || (!refusingPuts && !t.pacer.activity.idle.Load()) {
 		return nil
 	}
 	settling := t.shouldSettle()

@@ -48,12 +48,12 @@ func (t *Tree) Erase(ctx context.Context, o EraseOptions) error {
 	defer wake(t.prepareSignal)
 	e := &erasure{t: t, ctx: ctx, o: o}
 	e.pacer = work.NewPacer(func(worked time.Duration) time.Duration {
-		if t.compactionPressure() > mildPressure {
+		if t.pacer.compactionPressure() > mildPressure {
 			// Compactions are behind, and may be waiting for the runs that Erase is rewriting. A pause would hold
 			// them up, and so delay writers.
 			return 0
 		}
-		return t.backgroundPauseDuration(worked)
+		return t.pacer.backgroundPauseDuration(worked)
 	})
 	firstNewSegment, err := e.replaceLog()
 	if err != nil {
@@ -303,7 +303,7 @@ func (e *erasure) reportProgress(awaitedFile string) error {
 
 // wait sleeps for one poll interval, and returns an error if the erasure must stop.
 func (e *erasure) wait(awaitedFile string) error {
-	e.t.sleepUnlessStopping(erasePollInterval)
+	e.t.pacer.sleepUnlessStopping(erasePollInterval)
 	return e.reportProgress(awaitedFile)
 }
 

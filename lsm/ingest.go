@@ -38,7 +38,7 @@ func (t *Tree) Import(fill func(*Intake) error) error {
 	if err := t.checkWritable(); err != nil {
 		return err
 	}
-	if t.hasTooManyRuns() || (t.writesBottomLevelToColdDir() && t.compactionPressure() >= 1) {
+	if t.hasTooManyRuns() || (t.writesBottomLevelToColdDir() && t.pacer.compactionPressure() >= 1) {
 		return ErrOverloaded
 	}
 	in := t.newIntake()

@@ -31,10 +31,10 @@ func TestImportsRaisePressureWhileAllCompactorsAreBusy(t *testing.T) {
 			require.NoError(t, tree.Ingest(slices.Values(c.ordered(1))))
 			synctest.Wait()
 		}
-		require.Equal(t, 0.5, tree.compactionPressure())
+		require.Equal(t, 0.5, tree.pacer.compactionPressure())
 
 		resume()
 		time.Sleep(time.Minute)
-		require.Negative(t, tree.compactionPressure())
+		require.Negative(t, tree.pacer.compactionPressure())
 	})
 }

@@ -36,14 +36,14 @@ func TestAdmitted(t *testing.T) {
 func TestThrottle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
-		tree.pacing.writers.rate.Store(1 << 20)
+		tree.pacer.writers.rate.Store(1 << 20)
 		time.Sleep(time.Minute)
 		began := tree.timeSinceOpen()
 		var all sync.WaitGroup
 		for range 8 {
 			all.Go(func() {
 				for range 256 {
-					tree.throttleWrite(1<<10, minPause)
+					tree.pacer.throttleWrite(1<<10, minPause)
 				}
 			})
 		}
@@ -51,16 +51,16 @@ func TestThrottle(t *testing.T) {
 		require.InDelta(t, 2, (tree.timeSinceOpen() - began).Seconds(), 0.05)
 		require.Positive(t, tree.stats.delays.Load())
 
-		tree.pacing.writers.rate.Store(1)
+		tree.pacer.writers.rate.Store(1)
 		for range 5 {
 			began = tree.timeSinceOpen()
-			tree.throttleWrite(1<<20, minPause)
+			tree.pacer.throttleWrite(1<<20, minPause)
 			require.LessOrEqual(t, tree.timeSinceOpen()-began, maxPause, "no write waits longer")
 		}
-		tree.pacing.writers.rate.Store(1 << 20)
+		tree.pacer.writers.rate.Store(1 << 20)
 		time.Sleep(2 * maxPause)
 		began = tree.timeSinceOpen()
-		tree.throttleWrite(1, minPause)
+		tree.pacer.throttleWrite(1, minPause)
 		require.Zero(t, tree.timeSinceOpen()-began, "what came too early is forgotten as well")
 		require.NoError(t, tree.Close())
 	})
@@ -71,13 +71,13 @@ func TestLazyWritersPauseSeldom(t *testing.T) {
 	const writers, writes, rate = 16, 2000, 200_000 << 10
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
-		tree.pacing.writers.rate.Store(rate)
+		tree.pacer.writers.rate.Store(rate)
 		began := tree.timeSinceOpen()
 		var all sync.WaitGroup
 		for range writers {
 			all.Go(func() {
 				for range writes {
-					tree.throttleWrite(1<<10, asyncPause)
+					tree.pacer.throttleWrite(1<<10, asyncPause)
 				}
 			})
 		}
@@ -95,7 +95,7 @@ func TestPacer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
 		took := func(debt uint64, writing bool, pressure float64) float64 {
-			tree.pacing.tablePressure.Store(math.Float64bits(pressure))
+			tree.pacer.tablePressure.Store(math.Float64bits(pressure))
 			p := tree.newCompactionPacer(debt)
 			began := tree.timeSinceOpen()
 			for range 128 {
@@ -105,7 +105,7 @@ func TestPacer(t *testing.T) {
 				p.paceAfterRead(512 << 10)
 			}
 			p.done()
-			require.Zero(t, tree.pacing.reading.Load())
+			require.Zero(t, tree.pacer.reading.Load())
 			return (tree.timeSinceOpen() - began).Seconds()
 		}
 		require.InDelta(t, minPaceTime.Seconds(), took(64<<20, true, 0), 0.1)
@@ -274,14 +274,14 @@ func TestRegulate(t *testing.T) {
 		wake(tree.compactSignal) // of two compactors that looked, the one that saw less may have been the last
 		synctest.Wait()
 		require.Equal(t, tree.Metrics().TableBytes, tree.Metrics().DebtBytes)
-		tree.updateFlushRate(1<<20, time.Second)
-		require.Equal(t, uint64(1<<20), tree.pacing.flushRate.Load())
-		tree.updateFlushRate(1, time.Second)
-		require.Equal(t, uint64(1<<20), tree.pacing.flushRate.Load(), "too little to tell")
+		tree.pacer.updateFlushRate(1<<20, time.Second)
+		require.Equal(t, uint64(1<<20), tree.pacer.flushRate.Load())
+		tree.pacer.updateFlushRate(1, time.Second)
+		require.Equal(t, uint64(1<<20), tree.pacer.flushRate.Load(), "too little to tell")
 		for i := range 40 {
 			require.NoError(t, tree.Put(key(i), make([]byte, 16<<10)))
 		}
-		require.Equal(t, allowedWriteRate(0.5, 1<<20), tree.pacing.writers.rate.Load())
+		require.Equal(t, allowedWriteRate(0.5, 1<<20), tree.pacer.writers.rate.Load())
 		require.Positive(t, tree.stats.delays.Load())
 	})
 }
@@ -313,7 +313,7 @@ func TestYieldsToReaders(t *testing.T) {
 			}
 			time.Sleep(rateWindow)
 			tree.stats.logBytes.Add(c.logged)
-			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
+			tree.pacer.tablePressure.Store(math.Float64bits(c.pressure))
 			tree.space.refusingPuts.Store(c.tight)
 			p.paceAfterRead(paceBytes)
 			require.Equal(t, c.yields, tree.timeSinceOpen() > rateWindow, name)
@@ -344,9 +344,9 @@ func TestLargeCompactionFollowsTheWriteRate(t *testing.T) {
 			time.Sleep(time.Second + time.Millisecond)
 			p := tree.newCompactionPacer(backlog)
 			p.yieldsToReaders = true
-			tree.pacing.traffic.reads[0].Add(readRate)
+			tree.pacer.traffic.reads[0].Add(readRate)
 			tree.stats.logBytes.Add(writeRate)
-			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
+			tree.pacer.tablePressure.Store(math.Float64bits(c.pressure))
 			began := time.Now()
 			p.paceAfterRead(writeRate / 2)
 			require.InDelta(t, c.want, 2*time.Since(began), float64(time.Millisecond), name)
@@ -391,7 +391,7 @@ func TestCompressedDebt(t *testing.T) {
 		p.yieldsToReaders, p.raw = true, raw
 		time.Sleep(rateWindow)
 		for range raw / paceBytes {
-			tree.pacing.traffic.reads[0].Add(busyReads)
+			tree.pacer.traffic.reads[0].Add(busyReads)
 			p.paceAfterRead(paceBytes)
 		}
 		require.Greater(t, tree.timeSinceOpen(), maxPaceTime)
@@ -404,7 +404,7 @@ func TestPacerTakesShortSteps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
 		defer tree.Close()
-		tree.pacing.lastFillTime.Store(int64(time.Second))
+		tree.pacer.lastFillTime.Store(int64(time.Second))
 		p := tree.newCompactionPacer(minPacedBytes)
 		pauses := func(bytes int) bool {
 			began := tree.timeSinceOpen()
@@ -504,7 +504,7 @@ func TestSurveyBreathes(t *testing.T) {
 		}
 		time.Sleep(idleAfter)
 		require.Zero(t, pause(), "at rest")
-		tree.restartIdleTimer()
+		tree.pacer.restartIdleTimer()
 		require.Equal(t, 15*time.Millisecond, pause())
 		require.NoError(t, tree.Put(key(0), nil))
 		require.NoError(t, tree.Flush())
@@ -530,11 +530,11 @@ func TestFlushesRaisePressureWhileAllCompactorsAreBusy(t *testing.T) {
 			synctest.Wait()
 		}
 		require.EqualValues(t, numCompactors(), tree.Metrics().Compactions)
-		require.Equal(t, 0.5, tree.compactionPressure())
+		require.Equal(t, 0.5, tree.pacer.compactionPressure())
 
 		resume()
 		time.Sleep(time.Minute)
-		require.Negative(t, tree.compactionPressure())
+		require.Negative(t, tree.pacer.compactionPressure())
 	})
 }
 
@@ -563,8 +563,8 @@ func TestCompactionKeepsPausingBesideSlowWriters(t *testing.T) {
 			p := tree.newCompactionPacer(1 << 30)
 			tree.stats.groups.Add(1000)
 			tree.stats.logBytes.Add(c.logged)
-			tree.pacing.lastFillTime.Store(int64(c.fillTime))
-			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
+			tree.pacer.lastFillTime.Store(int64(c.fillTime))
+			tree.pacer.tablePressure.Store(math.Float64bits(c.pressure))
 			tree.space.refusingPuts.Store(c.tight)
 			tree.space.filling.Store(c.filling)
 			began := time.Now()

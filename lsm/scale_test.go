@@ -60,7 +60,7 @@ func (m *scaleModel) runPhase(name string, steps int, interval time.Duration, ne
 		runs += after.MaxRuns
 		maxRuns = max(maxRuns, after.MaxRuns)
 		maxBytes = max(maxBytes, after.TableBytes)
-		if m.tree.compactionPressure() > 0 {
+		if m.tree.pacer.compactionPressure() > 0 {
 			pressed++
 		}
 	}

@@ -120,7 +120,7 @@ func timeLoad(t *testing.T, disk *serialDisk, inPieces bool) time.Duration {
 	tree := open(t, &Options{FS: disk, MemtableBytes: 16 << 20, Slices: 2, Random: salts()})
 	if !inPieces {
 		// No sync can change a piece that is more than twice as large as any table.
-		tree.pacing.tableSyncs.pieceBytes.Store(4 * maxTableBytes)
+		tree.pacer.tableSyncs.pieceBytes.Store(4 * maxTableBytes)
 	}
 	began := time.Now()
 	var load sync.WaitGroup

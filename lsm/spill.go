@@ -71,7 +71,7 @@ func (r *recovery) spill() error {
 	for len(r.mems) > 0 {
 		m := r.mems[0]
 		out, tables, err := r.t.writeMemtable(m, 0)
-		r.t.pacing.flushing.Store(0)
+		r.t.pacer.flushing.Store(0)
 		if err != nil {
 			return out.abandon(err)
 		}

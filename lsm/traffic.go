@@ -64,12 +64,12 @@ type trafficMeter struct {
 }
 
 // measureTraffic returns the traffic of the last rateWindow and of the last callWindow.
-func (t *Tree) measureTraffic() (current, sustained traffic) {
-	m := &t.pacing.traffic
+func (p *pacer) measureTraffic() (current, sustained traffic) {
+	m := &p.traffic
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if now := t.timeSinceOpen(); now-m.mu.current.total.span >= rateWindow {
-		total := traffic{span: now, commits: t.stats.groups.Load(), logBytes: t.stats.logBytes.Load()}
+	if now := p.timeSinceOpen(); now-m.mu.current.total.span >= rateWindow {
+		total := traffic{span: now, commits: p.stats.groups.Load(), logBytes: p.stats.logBytes.Load()}
 		for i := range m.reads {
 			total.reads += uint64(m.reads[i].Load())
 		}
