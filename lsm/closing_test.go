@@ -201,7 +201,7 @@ func TestCloseDuringShortage(t *testing.T) {
 		var tree *Tree
 		var full atomic.Bool
 		o := small(vfs.Faulty(disk, func(op vfs.Op) error {
-			if !full.Load() || op.Kind != vfs.OpAllocate || op.Name != tree.flushReservePath() {
+			if !full.Load() || op.Kind != vfs.OpAllocate || op.Name != tree.space.flushReservePath() {
 				return nil
 			}
 			<-tree.closeStarted

@@ -258,18 +258,18 @@ func (r *run) hasColdTable() bool {
 // ensureSpace checks that n bytes can be written, and releases preallocated space if it is needed.
 func (e *erasure) ensureSpace(n int64) error {
 	t := e.t
-	if t.freeBytesWithHeadroom() < n {
+	if t.space.freeBytesWithHeadroom() < n {
 		// On a small volume, a preallocated WAL segment may have taken some of the space for compactions.
 		t.log.RemoveIdleSegments()
 		if err := t.log.RemovePreparedSegment(); err != nil {
 			return err
 		}
 	}
-	if available := t.freeBytesWithHeadroom(); available < n {
+	if available := t.space.freeBytesWithHeadroom(); available < n {
 		return fmt.Errorf("%w: rewriting the next tables may take %d bytes, and %d are available", ErrNoSpace, n, available)
 	}
 	if t.spaceForCompaction() < n {
-		t.releaseHeadroom()
+		t.space.releaseHeadroom()
 	}
 	return nil
 }

@@ -215,9 +215,9 @@ func TestEraseUsesTheSpaceOfUnusedWALSegments(t *testing.T) {
 		synctest.Wait()
 		require.NoError(t, v.tree.prepareSegment())
 
-		needed := v.tree.freeBytes() + v.tree.space.fileBytes.Load() + 1
+		needed := v.tree.space.freeBytes() + v.tree.space.fileBytes.Load() + 1
 		require.NoError(t, e.ensureSpace(needed))
-		require.GreaterOrEqual(t, v.tree.freeBytes(), needed)
+		require.GreaterOrEqual(t, v.tree.space.freeBytes(), needed)
 		require.ErrorIs(t, e.ensureSpace(2*needed), ErrNoSpace)
 
 		// The WAL must still be able to start its next segment.

@@ -77,7 +77,7 @@ func TestReserveOnNearlyFullVolume(t *testing.T) {
 		allocations.Store(0)
 		put(1500, 1500)
 		require.Less(t, allocations.Load(), int64(30))
-		require.GreaterOrEqual(t, tree.reserve.covers.Load(), tree.largestMemtableSize())
+		require.GreaterOrEqual(t, tree.space.reserve.covers.Load(), tree.largestMemtableSize())
 		disk.SetCapacity(1 << 40)
 		require.NoError(t, tree.Close())
 	})

@@ -249,8 +249,8 @@ func TestFlushGetsTheRoomFile(t *testing.T) {
 			require.NoError(t, v.tree.ApplySync(systemRecord(i)))
 		}
 		time.Sleep(time.Minute)
-		require.True(t, v.tree.releasePartOfHeadroom())
-		capacity := v.Used() - diskBytesForFlush(v.tree.reserve.covers.Load())
+		require.True(t, v.tree.space.releasePartOfHeadroom())
+		capacity := v.Used() - diskBytesForFlush(v.tree.space.reserve.covers.Load())
 		v.SetCapacity(capacity) // Another program takes what the reserve gives.
 		require.NoError(t, v.tree.Flush())
 	})
@@ -278,7 +278,7 @@ func TestSlowMergeKeepsItsRoom(t *testing.T) {
 				v.fillUp()
 				if c.reserveSpent {
 					v.SetCapacity(v.Used() - 256<<10) // The reserve does not fit again.
-					require.True(t, v.tree.releaseFlushReserve())
+					require.True(t, v.tree.space.releaseFlushReserve())
 				}
 				require.NoError(t, v.tree.DropRanges(scattered(12, 4)))
 				time.Sleep(10 * time.Minute)
@@ -327,14 +327,14 @@ func TestReserveComesBack(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.NoError(t, v.tree.Delete(key(0)))
 		v.onTableWrite(func(vfs.Op) { time.Sleep(2 * spaceCheckInterval) })
-		v.tree.releaseHeadroom()
+		v.tree.space.releaseHeadroom()
 		v.fillUp()
 		// The reserve needs a little more than it gives, since the flush leaves a table.
 		capacity := v.Used() + 256<<10
 		time.AfterFunc(retryAfter/2, func() { v.SetCapacity(capacity) })
 		require.NoError(t, v.tree.Flush())
 		time.Sleep(time.Minute)
-		require.Contains(t, filesOf(t, v.Mem, "db", ""), v.tree.flushReservePath())
+		require.Contains(t, filesOf(t, v.Mem, "db", ""), v.tree.space.flushReservePath())
 	})
 }
 
@@ -409,7 +409,7 @@ func TestLogBorrowsFromTheReserve(t *testing.T) {
 					require.NoError(t, tree.Delete(append(key(i), long...)), "delete %d", i)
 					require.NoError(t, tree.ApplySync(nil), "delete %d", i)
 				}
-				require.GreaterOrEqual(t, tree.reserve.covers.Load(), tree.largestMemtableSize())
+				require.GreaterOrEqual(t, tree.space.reserve.covers.Load(), tree.largestMemtableSize())
 				require.NoError(t, tree.Flush())
 			})
 		})
@@ -504,7 +504,7 @@ func TestReserveCoversOverfilledMemtable(t *testing.T) {
 		close(logGoesOn)
 		time.Sleep(time.Second)
 		assert.NotNil(t, tree.newestImmutable())
-		assert.GreaterOrEqual(t, tree.reserve.covers.Load(), int64(400*len(noise(0))))
+		assert.GreaterOrEqual(t, tree.space.reserve.covers.Load(), int64(400*len(noise(0))))
 		disk.SetCapacity(disk.Used())
 		close(flushGoesOn)
 		require.NoError(t, tree.awaitRunningFlush())
@@ -539,9 +539,9 @@ func beginBareSegment(t *testing.T, tree *Tree) {
 	t.Helper()
 	synctest.Wait()
 	require.NoError(t, tree.log.ShrinkSegments())
-	tree.reserve.released.Store(true)
+	tree.space.reserve.released.Store(true)
 	require.NoError(t, tree.flushAll(&rotationRequest{force: true}))
-	tree.reserve.released.Store(false)
+	tree.space.reserve.released.Store(false)
 	synctest.Wait()
 }
 
@@ -583,10 +583,10 @@ func TestRoomFileLendsAgain(t *testing.T) {
 		beginBareSegment(t, tree)
 		require.NoError(t, tree.log.ShrinkSegments())
 		time.Sleep(time.Minute) // The merges end.
-		tree.releaseHeadroom()
+		tree.space.releaseHeadroom()
 		time.Sleep(2 * spaceCheckInterval) // The file is made anew, at just the size that is wanted.
 
-		require.True(t, tree.releasePartOfHeadroom())
+		require.True(t, tree.space.releasePartOfHeadroom())
 		time.Sleep(2 * spaceCheckInterval)
 		disk.SetCapacity(disk.Used())
 		require.NoError(t, tree.ApplySync(systemRecord(0)))

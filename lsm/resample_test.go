@@ -67,7 +67,7 @@ func TestFullVolumeCausesSample(t *testing.T) {
 		require.NoError(t, d.Compact(t.Context()))
 		time.Sleep(10 * time.Minute)
 		_, slack := d.checkSpaceNow()
-		required := d.freeBytesWithHeadroom() - slack
+		required := d.space.freeBytesWithHeadroom() - slack
 		d.disk.SetCapacity(d.disk.Used() + required + documents*documentBytes/8)
 		for i := range documents / 6 {
 			require.NoError(t, d.Delete(key(i)))
@@ -77,7 +77,7 @@ func TestFullVolumeCausesSample(t *testing.T) {
 
 		_, slack = d.checkSpaceNow()
 		require.Positive(t, slack)
-		d.disk.SetCapacity(d.disk.Used() + d.freeBytes() - slack - 1)
+		d.disk.SetCapacity(d.disk.Used() + d.space.freeBytes() - slack - 1)
 		time.Sleep(time.Minute)
 		require.False(t, d.space.refusingPuts.Load())
 		require.Less(t, d.relativeSize(), 1.0)

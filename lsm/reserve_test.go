@@ -33,7 +33,7 @@ func TestReserve(t *testing.T) {
 		tree := open(t, o)
 		c := fill(t, tree, 0, 100)
 		synctest.Wait()
-		reserve := tree.flushReservePath()
+		reserve := tree.space.flushReservePath()
 		require.Contains(t, filesOf(t, disk, "db", ""), reserve)
 		disk.SetCapacity(disk.Used())
 		require.NoError(t, tree.Flush(), "the reserve has room for it")
@@ -173,7 +173,7 @@ func TestNoSegmentWithoutReserve(t *testing.T) {
 			wake(tree.prepareSignal)
 			synctest.Wait()
 		}
-		require.NotContains(t, filesOf(t, disk, "db", ""), tree.flushReservePath())
+		require.NotContains(t, filesOf(t, disk, "db", ""), tree.space.flushReservePath())
 		require.Zero(t, allocations.Load())
 	})
 }
@@ -514,7 +514,7 @@ func TestOpenFull(t *testing.T) {
 		synctest.Wait()
 		c := fill(t, tree, 0, 100)
 		require.NoError(t, tree.Close())
-		reserve := tree.flushReservePath()
+		reserve := tree.space.flushReservePath()
 		require.Contains(t, filesOf(t, disk, "db", ""), reserve)
 		disk.SetCapacity(disk.Used())
 		tree = open(t, o)

@@ -60,7 +60,7 @@ func TestReserveGrows(t *testing.T) {
 				c[string(key(i))] = string(value)
 				if i%100 == 50 {
 					synctest.Wait()
-					require.GreaterOrEqual(t, tree.reserve.covers.Load(), tree.largestMemtableSize())
+					require.GreaterOrEqual(t, tree.space.reserve.covers.Load(), tree.largestMemtableSize())
 				}
 			}
 			synctest.Wait() // until the log has written the last puts, and has its next segment
