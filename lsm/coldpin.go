@@ -24,13 +24,13 @@ func (p *coldPin) release() {
 	}
 }
 
-// pinColdDir pins the directory that now has the cold directory's path, and reports whether that has replaced a descriptor.
-func pinColdDir(t *Tree) (replaced bool, err error) {
-	_, dir, err := vfs.Pin(t.unauditedFS(), t.cold)
+// pinDir pins the directory that now has the cold directory's path, and reports whether that has replaced a descriptor.
+func (c *coldTier) pinDir() (replaced bool, err error) {
+	_, dir, err := vfs.Pin(c.unauditedFS, c.dir)
 	if err != nil {
 		return false, err
 	}
-	old := t.coldPin.dir.Swap(&dir)
+	old := c.pin.dir.Swap(&dir)
 	if old == nil || *old == dir {
 		return false, nil
 	}
@@ -38,16 +38,16 @@ func pinColdDir(t *Tree) (replaced bool, err error) {
 	return true, nil
 }
 
-// listColdDir returns an error if the cold directory cannot be listed. A descriptor does not survive the failure of its volume,
+// listDir returns an error if the cold directory cannot be listed. A descriptor does not survive the failure of its volume,
 // so the tree then goes back to the path, where the volume may be mounted again. It does not if the main directory has moved too,
 // because both paths may now lead to a copy.
-func listColdDir(t *Tree) error {
-	_, err := t.o.FS.List(t.cold)
-	if err == nil || vfs.Lacking(err) || t.files.dir.IsMoved() {
+func (c *coldTier) listDir() error {
+	_, err := c.o.FS.List(c.dir)
+	if err == nil || vfs.Lacking(err) || c.mainDir.IsMoved() {
 		return err
 	}
-	if replaced, _ := pinColdDir(t); replaced {
-		_, err = t.o.FS.List(t.cold)
+	if replaced, _ := c.pinDir(); replaced {
+		_, err = c.o.FS.List(c.dir)
 	}
 	return err
 }

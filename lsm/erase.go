@@ -67,10 +67,10 @@ func (t *Tree) Erase(ctx context.Context, o EraseOptions) error {
 			return err
 		}
 	}
-	if err := e.removeObsoleteFiles(t.dir, firstNewSegment); err != nil || t.cold == "" {
+	if err := e.removeObsoleteFiles(t.dir, firstNewSegment); err != nil || t.cold.dir == "" {
 		return err
 	}
-	err = e.removeObsoleteFiles(t.cold, 0)
+	err = e.removeObsoleteFiles(t.cold.dir, 0)
 	if errors.Is(err, fs.ErrNotExist) && !t.hasColdTables() {
 		return nil // Without cold tables, the cold directory may never have been created.
 	}
@@ -242,7 +242,7 @@ func (e *erasure) tryBeginJob(slice int, planLocked func(*version) *compactionJo
 	j.erasure = e
 	// Cold data stays cold, because the main volume may be too small for it.
 	belongsInColdDir := t.o.ColdBottom || slices.ContainsFunc(j.runs, (*run).hasColdTable)
-	j.cold = j.level == compaction.Bottom && belongsInColdDir && !t.coldState.writeFailed.Load()
+	j.cold = j.level == compaction.Bottom && belongsInColdDir && !t.cold.writeFailed.Load()
 	t.claimJobLocked(j)
 	t.mu.Unlock()
 	for _, r := range j.runs {

@@ -38,7 +38,7 @@ func (t *Tree) Import(fill func(*Intake) error) error {
 	if err := t.checkWritable(); err != nil {
 		return err
 	}
-	if t.hasTooManyRuns() || (t.writesBottomLevelToColdDir() && t.pacer.compactionPressure() >= 1) {
+	if t.hasTooManyRuns() || (t.cold.receivesBottomLevel() && t.pacer.compactionPressure() >= 1) {
 		return ErrOverloaded
 	}
 	in := t.newIntake()
@@ -145,7 +145,7 @@ func (t *Tree) isTooLargeForLevel0(tables []*tableFile) bool {
 	for _, f := range tables {
 		bytes += f.Bytes
 	}
-	return bytes > 4*uint64(t.o.MemtableBytes) && !t.writesBottomLevelToColdDir()
+	return bytes > 4*uint64(t.o.MemtableBytes) && !t.cold.receivesBottomLevel()
 }
 
 // handleIngestError returns validation errors unchanged. It treats others like compaction errors, so a disk error
@@ -202,7 +202,7 @@ func (t *Tree) newIntake() *Intake {
 		l.t = t
 		l.longTransfers = true
 	}
-	if t.writesBottomLevelToColdDir() {
+	if t.cold.receivesBottomLevel() {
 		// Imports write to the main volume, but the bottom level belongs on the cold volume. Keep the tables in
 		// level 0, and let a later compaction move their data to the bottom level.
 		return in

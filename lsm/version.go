@@ -130,7 +130,7 @@ func (f *tableFile) name() string { return f.t.tableName(&f.Table) }
 // tableName returns the path of a table's file.
 func (t *Tree) tableName(m *manifest.Table) string {
 	if m.Cold {
-		return path.Join(t.cold, base.TableName(m.ID))
+		return path.Join(t.cold.dir, base.TableName(m.ID))
 	}
 	return path.Join(t.dir, base.TableName(m.ID))
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // maxTreeMethods may only fall. Each method can reach all of the engine's state, which makes it hard to test alone.
-const maxTreeMethods = 328
+const maxTreeMethods = 323
 
 func TestTreeGainsNoMethods(t *testing.T) {
 	methods := 0
