@@ -3,6 +3,7 @@ package client_test
 import (
 	"bytes"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"testing"
 
@@ -35,6 +36,32 @@ func TestLargeValuesOutlastTheirBuffers(t *testing.T) {
 			}
 			for _, it := range kept {
 				assert.True(t, bytes.Equal(value, it.Value))
+			}
+		})
+	}
+}
+
+// Replies pass through several pools, by size. No buffer may end up in two of them.
+func TestRepliesOfMixedSizesKeepTheirBytes(t *testing.T) {
+	db := open(t, kvstore.Options{})
+	var values [][]byte
+	for size := 1000; size < 200_000; size += size / 3 {
+		value := bytes.Repeat([]byte{byte(len(values) + 1)}, size)
+		require.NoError(t, errOf(db.Put(ctx, fmt.Sprint(len(values)), value)))
+		values = append(values, value)
+	}
+	var callers sync.WaitGroup
+	defer callers.Wait()
+	for caller := range 16 {
+		cl := dial(t, db.Addr(), nil)
+		random := rand.New(rand.NewPCG(uint64(caller), 0))
+		callers.Go(func() {
+			for range 300 {
+				i := random.IntN(len(values))
+				it, err := cl.Get(ctx, fmt.Sprint(i))
+				if !assert.NoError(t, err) || !assert.True(t, bytes.Equal(values[i], it.Value), "value %d", i) {
+					return
+				}
 			}
 		})
 	}
