@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/load/room"
+	"example.com/kvstore/report"
 )
 
 const (
@@ -26,16 +27,16 @@ const (
 
 // A batchWrite is one put or delete in a batch request.
 type batchWrite struct {
-	Group    *jsonTextOrBase64 `json:"group"`
-	Key      jsonTextOrBase64  `json:"key"`
-	Value    *jsonTextOrBase64 `json:"value"`
-	Delete   bool              `json:"delete"`
-	TTL      *json.RawMessage  `json:"ttl"` // a number or a string
-	Replaces *string           `json:"replaces"`
+	Group    *report.Text     `json:"group"`
+	Key      report.Text      `json:"key"`
+	Value    *report.Text     `json:"value"`
+	Delete   bool             `json:"delete"`
+	TTL      *json.RawMessage `json:"ttl"` // a number or a string
+	Replaces *string          `json:"replaces"`
 }
 
 // key returns the store key of the write. group is the request's default group, or nil.
-func (w batchWrite) key(group *jsonTextOrBase64) string {
+func (w batchWrite) key(group *report.Text) string {
 	return joinKey(cmp.Or(w.Group, group), string(w.Key))
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/report"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -77,7 +78,7 @@ func FuzzKeysAreBytes(f *testing.F) {
 		require.Equal(t, key, c.get("/kv/"+path))
 		require.Equal(t, key, c.get("/kv/?key="+url.QueryEscape(key)))
 
-		quoted, _ := json.Marshal(jsonTextOrBase64(key))
+		quoted, _ := json.Marshal(report.Text(key))
 		got := c.items(200, "POST /batch/get", fmt.Sprintf(`{"keys":[%s]}`, quoted))
 		require.Equal(t, key+key, string(got[0].Key+*got[0].Value))
 		require.Equal(t, got, c.items(200, "GET /scan?prefix="+url.QueryEscape(key), ""))

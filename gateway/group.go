@@ -9,13 +9,14 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/cursor"
 	"example.com/kvstore/internal/web/itemjson"
+	"example.com/kvstore/report"
 )
 
 // An HTTP client names a key in a kvstore.Group with two strings: the group, and the name within it. This file
 // converts between such pairs and the single key that the store uses.
 
 // joinKey returns the store key for name within group. A nil group means that the key has no group.
-func joinKey(group *jsonTextOrBase64, name string) string {
+func joinKey(group *report.Text, name string) string {
 	if group == nil {
 		return name
 	}
@@ -23,8 +24,8 @@ func joinKey(group *jsonTextOrBase64, name string) string {
 }
 
 // splitKey is the inverse of joinKey.
-func splitKey(key string) (group *jsonTextOrBase64, name jsonTextOrBase64) {
-	return itemjson.SplitGroupKey[jsonTextOrBase64](key)
+func splitKey(key string) (group *report.Text, name report.Text) {
+	return itemjson.SplitGroupKey(key)
 }
 
 // urlPathForKey returns the URL suffix that names key after a route such as /kv/.
@@ -61,15 +62,15 @@ func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 
 // A batchKey is one key of a batch read. In JSON it is either a plain key or {"group":"...","key":"..."}.
 type batchKey struct {
-	group *jsonTextOrBase64
-	name  jsonTextOrBase64
+	group *report.Text
+	name  report.Text
 }
 
 func (k *batchKey) UnmarshalJSON(b []byte) error {
 	if !bytes.HasPrefix(b, []byte("{")) {
 		return k.name.UnmarshalJSON(b)
 	}
-	var named struct{ Group, Key *jsonTextOrBase64 }
+	var named struct{ Group, Key *report.Text }
 	if strictDecoder(b).Decode(&named) != nil {
 		return json.Unmarshal(b, &k.name)
 	}

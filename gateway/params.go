@@ -10,12 +10,13 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/settings"
+	"example.com/kvstore/report"
 )
 
 // params holds the parameters from a request's URL.
 type params struct {
 	key, format, prefix, cursor string
-	group, cursorGroup          *jsonTextOrBase64 // nil if absent; "" is a valid group
+	group, cursorGroup          *report.Text // nil if absent; "" is a valid group
 	ttlIfNone                   time.Duration
 	returnCount                 bool
 	keyInQuery, hasPrefix       bool
@@ -64,9 +65,9 @@ func (p *params) set(name, value string) (err error) {
 		p.key = value
 		p.keyInQuery = true
 	case "group":
-		p.group = new(jsonTextOrBase64(value))
+		p.group = new(report.Text(value))
 	case "cursor_group":
-		p.cursorGroup = new(jsonTextOrBase64(value))
+		p.cursorGroup = new(report.Text(value))
 	case "format":
 		p.format = value
 		if value != "json" && value != "raw" {

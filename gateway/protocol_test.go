@@ -23,6 +23,7 @@ import (
 	"example.com/kvstore/admin"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/report"
 )
 
 // dial sends raw bytes on a new connection.
@@ -285,7 +286,7 @@ func TestProbesNeedNoCertificate(t *testing.T) {
 func TestValuesAreEncodedInPieces(t *testing.T) {
 	for _, unit := range []string{"a", "aя😀\x00\"<", "\xff\x00"} {
 		value := strings.Repeat(unit, encodeChunkBytes+1)
-		want, err := json.Marshal(jsonTextOrBase64(value))
+		want, err := json.Marshal(report.Text(value))
 		require.NoError(t, err)
 		var got bytes.Buffer
 		rest, err := writeJSONBytes(&got, nil, []byte(value))

@@ -21,12 +21,12 @@ func TestItemJSONForm(t *testing.T) {
 	it, err := db.Get(t.Context(), key)
 	require.NoError(t, err)
 
-	text, err := json.Marshal(itemjson.FromItem[itemjson.TextOrBase64](it))
+	text, err := json.Marshal(itemjson.FromItem(it))
 	require.NoError(t, err)
 	require.Regexp(t, `^{"group":"carts","key":{"base64":"/w=="},"value":null,"kind":"set","version":"[^"]+","modified":"[^"]+Z"}$`, string(text))
 	state, ok := itemjson.DecodeCRDT(it.Value)
 	require.True(t, ok)
-	require.Equal(t, []itemjson.TextOrBase64{"tea"}, itemjson.CRDTContents[itemjson.TextOrBase64](state))
+	require.Equal(t, []any{"tea"}, itemjson.CRDTContents(state, func(element string) any { return element }))
 	_, ok = itemjson.DecodeCRDT([]byte("plain"))
 	require.False(t, ok)
 }

@@ -2,34 +2,21 @@
 package itemjson
 
 import (
-	"encoding/json"
 	"fmt"
 	"time"
-	"unicode/utf8"
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/report"
 )
 
-// A TextOrBase64 holds arbitrary bytes. Its JSON form is a string if it is valid UTF-8, and {"base64": "..."} otherwise.
-type TextOrBase64 string
-
-// MarshalJSON encodes t as a string, or as a base64 object if it is not valid UTF-8.
-func (t TextOrBase64) MarshalJSON() ([]byte, error) {
-	if utf8.ValidString(string(t)) {
-		return json.Marshal(string(t))
-	}
-	return json.Marshal(map[string][]byte{"base64": []byte(t)})
-}
-
-// An Item is the JSON form of one value. T is TextOrBase64 or a similar type. Types that embed Item add their own field for
-// siblings.
-type Item[T ~string] struct {
+// An Item is the JSON form of one value. Types that embed Item add their own field for siblings.
+type Item struct {
 	// Group is set for a key in a group. Key is then the name within that group.
-	Group *T `json:"group,omitempty"`
-	Key   T  `json:"key,omitempty"`
+	Group *report.Text `json:"group,omitempty"`
+	Key   report.Text  `json:"key,omitempty"`
 	// Value is null if the key has no value.
-	Value *T `json:"value"`
+	Value *report.Text `json:"value"`
 	// Kind is set if Value is an encoded counter, set or map.
 	Kind     string          `json:"kind,omitempty"`
 	Version  kvstore.Version `json:"version"`
@@ -39,9 +26,9 @@ type Item[T ~string] struct {
 
 // FromItem converts an item to its JSON form. It leaves Value for the caller to set, because the value may be too large
 // to copy.
-func FromItem[T ~string](it kvstore.Item) Item[T] {
-	out := Item[T]{Version: it.Version}
-	out.Group, out.Key = SplitGroupKey[T](it.Key)
+func FromItem(it kvstore.Item) Item {
+	out := Item{Version: it.Version}
+	out.Group, out.Key = SplitGroupKey(it.Key)
 	if it.Found() {
 		out.Modified, out.Expires = it.Modified.UTC(), it.Expires.UTC()
 	}
@@ -53,11 +40,11 @@ func FromItem[T ~string](it kvstore.Item) Item[T] {
 
 // SplitGroupKey returns a key's group and its name within the group. For a key outside any group it returns nil and the
 // key.
-func SplitGroupKey[T ~string](key string) (group *T, name T) {
+func SplitGroupKey(key string) (group *report.Text, name report.Text) {
 	if g, name, ok := kvstore.SplitKey(key); ok {
-		return new(T(g)), T(name)
+		return new(report.Text(g)), report.Text(name)
 	}
-	return nil, T(key)
+	return nil, report.Text(key)
 }
 
 // DecodeCRDT decodes a value that is a counter, set or map. The result may alias value.
@@ -71,8 +58,8 @@ func DecodeCRDT(value []byte) (crdt.State, bool) {
 }
 
 // CRDTContents returns a CRDT's contents for JSON encoding: a counter's value, a set's elements, a register's values or
-// a map's fields.
-func CRDTContents[T ~string](s crdt.State) any {
+// a map's fields. toJSON returns the JSON form of an element or a value.
+func CRDTContents(s crdt.State, toJSON func(string) any) any {
 	switch s.Kind() {
 	case crdt.CounterKind:
 		n, err := s.Count()
@@ -81,22 +68,22 @@ func CRDTContents[T ~string](s crdt.State) any {
 		}
 		return n
 	case crdt.SetKind:
-		return convertToStrings[T](s.Elements())
+		return convertAll(s.Elements(), toJSON)
 	case crdt.MapKind:
 		fields := map[string]any{}
 		for _, f := range s.Fields() {
 			field, _ := s.Field(f)
-			fields[fmt.Sprintf("%v:%s", f.Kind, f.Name)] = CRDTContents[T](field)
+			fields[fmt.Sprintf("%v:%s", f.Kind, f.Name)] = CRDTContents(field, toJSON)
 		}
 		return fields
 	}
-	return convertToStrings[T](s.Values())
+	return convertAll(s.Values(), toJSON)
 }
 
-func convertToStrings[T ~string, V string | []byte](values []V) []T {
-	all := make([]T, len(values))
+func convertAll[V string | []byte](values []V, toJSON func(string) any) []any {
+	all := make([]any, len(values))
 	for i, v := range values {
-		all[i] = T(v)
+		all[i] = toJSON(string(v))
 	}
 	return all
 }

@@ -27,7 +27,7 @@ const (
 )
 
 // An Object is the JSON form of a record. Group, Key and Value are each a string or a base64 object, as returned by
-// the Bytes function.
+// TextOrBase64.
 type Object struct {
 	// Group is the key's group, or nil. If it is set, Key is the name within the group. Exported files use KeyGroup
 	// instead.
@@ -62,21 +62,14 @@ func (r Record) jsonObjectForExport() Object {
 	return o
 }
 
-// TextOrBase64 returns the JSON value for s: a string if s is text, and {"base64": "..."} otherwise, like the HTTP
-// gateway.
+// TextOrBase64 returns the JSON value for s: a string if s is text, and {"base64": "..."} otherwise. Unlike
+// report.Text, it does not count control characters as text.
 func TextOrBase64(s string) any {
 	if utf8.ValidString(s) && !strings.ContainsFunc(s, isControl) {
 		return s
 	}
 	return map[string][]byte{"base64": []byte(s)}
 }
-
-// A Text is a byte string that is marshaled as in an export: as a JSON string if it is text, and as base64
-// otherwise.
-type Text string
-
-// MarshalJSON implements json.Marshaler.
-func (t Text) MarshalJSON() ([]byte, error) { return marshalJSON(TextOrBase64(string(t))) }
 
 // marshalJSON is like json.Marshal, but does not escape HTML.
 func marshalJSON(v any) ([]byte, error) {
