@@ -49,6 +49,16 @@ var (
 	}}
 )
 
+// groupedSetPrefix marks the sets that kvstore keeps as a group, with one key for each element. The other systems keep
+// them like any other set.
+const groupedSetPrefix = "grouped/"
+
+func groupedSetDataset(keys, size int) dataset {
+	d := setDataset(keys, size)
+	d.prefix = groupedSetPrefix
+	return d
+}
+
 func elementsOfSet(size int) []string { return numberedNames("elem/", size) }
 
 func setDataset(keys, size int) dataset {

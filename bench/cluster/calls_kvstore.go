@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"iter"
+	"strings"
 	"time"
 
 	"example.com/kvstore"
@@ -63,10 +64,16 @@ func (s kvStore) putUsedCounters(ctx context.Context, keys []string) (err error)
 }
 
 func (s kvStore) add(ctx context.Context, set string, elements ...string) error {
+	if strings.HasPrefix(set, groupedSetPrefix) {
+		return s.putGroup(ctx, set, elements, nil)
+	}
 	return s.fullStore().Set(set).Update(ctx, elements, nil)
 }
 
 func (s kvStore) remove(ctx context.Context, set, element string) error {
+	if strings.HasPrefix(set, groupedSetPrefix) {
+		return s.kv.Delete(ctx, kvstore.Group(set).Key(element))
+	}
 	return s.fullStore().Set(set).Remove(ctx, element)
 }
 

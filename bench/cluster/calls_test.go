@@ -51,6 +51,7 @@ func TestWorkloadsDoWhatTheySay(t *testing.T) {
 		"count-id":       func(t trial) { t.counts(t.fixture.keys, crdt.MaxRequests) },
 		"set-add-10":     func(t trial) { t.changesSets(t.fixture.keys, 10) },
 		"set-add-1000":   func(t trial) { t.changesSets(t.fixture.keys, 1000) },
+		"group-add-1000": func(t trial) { t.changesGroups(1000) },
 		"set-hot-1000":   func(t trial) { t.changesSets(t.fixture.keys[:1], 1000) },
 		"lock":           func(t trial) { t.locks(false) },
 		"lock-shared-8":  func(t trial) { t.locks(true) },
@@ -201,6 +202,14 @@ func (t trial) changesSets(keys []string, size int) {
 	for i := range trialCalls {
 		t.calls(1)
 		require.Equal(t, len(keys)*size+(i+1)%2, elements())
+	}
+}
+
+func (t trial) changesGroups(size int) {
+	t.fill()
+	for i := range trialCalls {
+		t.calls(1)
+		require.Len(t, t.items(), len(t.fixture.keys)*size+(i+1)%2)
 	}
 }
 

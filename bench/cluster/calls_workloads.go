@@ -44,6 +44,7 @@ var callWorkloads = []callWorkload{
 	{name: "count-id", data: usedCounters, caller: statelessCaller(incrementWithRequestID), unsupportedBy: []string{"etcd"}},
 	{name: "set-add-10", data: setDataset(1000, 10), caller: addRemoveCaller(10, false), overRedis: true},
 	{name: "set-add-1000", data: setDataset(50, 1000), caller: addRemoveCaller(1000, false), overRedis: true},
+	{name: "group-add-1000", data: groupedSetDataset(50, 1000), caller: addRemoveCaller(1000, false)},
 	{name: "set-hot-1000", data: setDataset(50, 1000), caller: addRemoveCaller(1000, true), overRedis: true},
 	{name: "set-has-1000", data: setDataset(50, 1000), caller: setLookupCaller(1000), overRedis: true},
 	{name: "hash-get-10", data: hashDataset(1000, 10), caller: hashCaller(10, getField), unsupportedBy: withoutHashes, overRedis: true},
