@@ -43,6 +43,8 @@ func TestSimScanOnThinLink(t *testing.T) {
 		return failures
 	}
 	t.Run("pages shrink, and grow again", func(t *testing.T) {
+		// Owners with equal checksums would send no pages.
+		sim.DisableRule(t, "EqualReads")
 		rate.Store(0)
 		sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 			db := c.Node(0).DB()

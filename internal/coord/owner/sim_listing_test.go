@@ -16,6 +16,8 @@ import (
 // TestSimListingSkipsOldDeletes: deletes behind the horizon cost no pages, and no reads where one owner is not
 // that far yet. An owner that still has a value does not bring it back, in a scan or in a watch.
 func TestSimListingSkipsOldDeletes(t *testing.T) {
+	// Owners with equal checksums would send no pages.
+	sim.DisableRule(t, "EqualReads")
 	const jobs, deleted = kvstore.Group("jobs"), 3000
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
