@@ -211,5 +211,5 @@ func TestWatchesLeaveRoomForCalls(t *testing.T) {
 func TestWatchBehindMiddlewareThatHidesFlush(t *testing.T) {
 	recorder := httptest.NewRecorder()
 	Handler(open(t, nil), nil).ServeHTTP(struct{ http.ResponseWriter }{recorder}, httptest.NewRequest("GET", "http://localhost/watch?key=k", nil))
-	require.Contains(t, recorder.Body.String(), "give its ResponseWriter an Unwrap method")
+	require.Contains(t, recorder.Body.String(), "give its response writer an Unwrap method")
 }

@@ -146,7 +146,7 @@ func TestSimRecoveryIsOfferedAfterThirtySeconds(t *testing.T) {
 				began := c.Now()
 				for s := statusOf(c); !strings.Contains(s.Advice, "ForceRecoverWithDataLoss"); s = statusOf(c) {
 					require.Less(t, c.Now()-began, 35*time.Second, s.Advice)
-					require.Contains(t, s.String(), "\nadvice: the cluster cannot do without n1, n2")
+					require.Contains(t, s.String(), "Otherwise the cluster cannot do without n1, n2")
 					require.Positive(t, s.NoQuorum)
 					time.Sleep(500 * time.Millisecond)
 				}
