@@ -1,6 +1,8 @@
 package coord
 
 import (
+	"time"
+
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/store"
@@ -8,12 +10,12 @@ import (
 
 // checksumOfKeys returns the checksum that stands for this node's copies of the keys in m, or nil if there is none now. It
 // also returns nil if the first key is in memory, because reading such keys costs no more than comparing checksums.
-func (c *Coordinator) checksumOfKeys(m *owner.Arena) *store.RangeChecksum {
+func (c *Coordinator) checksumOfKeys(m *owner.Arena, roundTrip time.Duration) *store.RangeChecksum {
 	if len(m.Records) == 0 || c.store.VisitRecordIfInMemory(m.Records[0].Key, func(store.LocalRecord) {}) {
 		return nil
 	}
 	m.Checksum.CoverOnly(m.Records)
-	if !c.store.Sums.Take(&m.Checksum) {
+	if !c.store.Sums.TakeIfQuiet(&m.Checksum, roundTrip) {
 		return nil
 	}
 	return &m.Checksum

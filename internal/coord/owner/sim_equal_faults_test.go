@@ -1,8 +1,10 @@
 package owner_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -18,6 +20,9 @@ import (
 )
 
 const coldKeyCount = 20
+
+// untilQuiet is how long after a write a coordinator surely offers the checksum of its partition again.
+const untilQuiet = time.Second
 
 func coldKey(i int) string { return fmt.Sprint("cold", i) }
 
@@ -69,6 +74,7 @@ func withColdKeys(t *testing.T, scenario func(c *kvtest.Cluster, read func(kvsto
 				c.Settle()
 				putColdKeys(c, 0, "old", kvstore.All)
 				sim.Flush(c, 0, 1, 2)
+				time.Sleep(untilQuiet)
 				scenario(c, func(level kvstore.Consistency) string { return read(c, level) }, &delay)
 			})
 		})
@@ -113,6 +119,44 @@ func TestSimWriteOvertakesEqualRead(t *testing.T) {
 		require.NoError(c.T, probe.StoreLocally(db, coldKey(0), []byte("new"), probe.Store(db).Clock.TimestampAtNowPlus(0)))
 		require.Equal(c.T, "new", <-got)
 		require.GreaterOrEqual(c.T, sim.CountNodesWithValue(c, coldKey(0), []byte("new")), 2)
+	})
+}
+
+// Writes to other keys of the partition must not cost a read a second round trip.
+func TestSimReadsOfABusyGroupTakeOneRoundTrip(t *testing.T) {
+	const group, latency = kvstore.Group("busy"), 15 * time.Millisecond
+	link := func(int, int) kvtest.Link { return kvtest.Link{Delay: latency} }
+	sim.Run(t, 1, &kvtest.Options{Link: link}, func(c *kvtest.Cluster) {
+		c.Settle()
+		ctx, cancel := context.WithCancel(c.T.Context())
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		defer cancel()
+		db := c.Node(0).DB()
+		for i := range 3 * coldKeyCount {
+			_, err := db.Put(ctx, group.Key(coldKey(i)), []byte(coldValue("old")), kvstore.All)
+			require.NoError(c.T, err)
+		}
+		sim.Flush(c, 0, 1, 2)
+		// The third node's writes reach the other two at the same moment, so their checksums stay equal.
+		writers.Go(func() {
+			for ctx.Err() == nil {
+				c.Node(2).DB().Put(ctx, group.Key("hot"), nil)
+				time.Sleep(latency)
+			}
+		})
+		time.Sleep(untilQuiet)
+		for i := range coldKeyCount {
+			began := c.Now()
+			_, err := db.Get(ctx, group.Key(coldKey(3*i)))
+			require.NoError(c.T, err)
+			require.Less(c.T, c.Now()-began, 3*latency)
+
+			began = c.Now()
+			_, err = db.GetMany(ctx, []string{group.Key(coldKey(3*i + 1)), group.Key(coldKey(3*i + 2))})
+			require.NoError(c.T, err)
+			require.Less(c.T, c.Now()-began, 3*latency)
+		}
 	})
 }
 
