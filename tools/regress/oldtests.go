@@ -17,9 +17,10 @@ var modules = []string{".", "cmd/kvctl", "contrib/resp", "contrib/s3", "contrib/
 // repositoryTests matches the tests of the repository itself, such as its layout and history, and those that need root.
 var repositoryTests = regexp.MustCompile(`^(deploy|internal/test/(archtest|upgrade|power))/`)
 
-// isTestCode reports whether a file comes from the old version.
+// isTestCode reports whether a file comes from the old version. That includes the manual, whose examples tests run.
 func isTestCode(name string) bool {
-	return strings.HasSuffix(name, "_test.go") || strings.Contains("/"+name, "/testdata/") || isHelper(name)
+	isTestInput := strings.Contains("/"+name, "/testdata/") || strings.HasSuffix(name, ".md")
+	return strings.HasSuffix(name, "_test.go") || isTestInput || isHelper(name)
 }
 
 func isHelper(name string) bool {

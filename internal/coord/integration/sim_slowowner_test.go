@@ -187,6 +187,8 @@ func degraded(c *kvtest.Cluster, n *kvtest.Node) (ids []string) {
 // whether it is the node that scans or another one. Where all are well nobody is asked
 // twice, and where all are slow that happens twice at most.
 func TestSimScanHungOwner(t *testing.T) {
+	// Owners with equal checksums would not read their disks.
+	sim.DisableRule(t, "EqualReads")
 	const keys = 5000 // several pages
 	var delays [3]atomic.Int64
 	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) { sim.DelayTableReads(o, &delays[i]) }}

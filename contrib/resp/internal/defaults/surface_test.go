@@ -27,9 +27,9 @@ import (
 var outsideTable = map[string]string{
 	"it touches no key": `
 		kvstore.WithSession client.Dial
-		DB.AbortChange DB.Addr DB.Announce DB.AwaitSafeToStop DB.Change DB.Close DB.ForceRecoverWithDataLoss DB.Health DB.Intent
-		DB.KeepsSiblings DB.Leave DB.Loads DB.MeasureLatencies DB.Metrics DB.Plan DB.Ready DB.RecentLog DB.Remove DB.Ring
-		DB.Services DB.SetGrants DB.Settings DB.Shutdown DB.Status DB.SwapIntent DB.Time DB.Upgrade
+		DB.AbortChange DB.Addr DB.AwaitSafeToStop DB.Change DB.Close DB.ForceRecoverWithDataLoss DB.Health
+		DB.KeepsSiblings DB.Leave DB.Loads DB.MeasureLatencies DB.Metrics DB.Plan DB.Ready DB.Remove DB.Ring
+		DB.SetGrants DB.Settings DB.Shutdown DB.Status DB.Time DB.Upgrade
 		Client.AbortChange Client.Change Client.Close Client.Metrics Client.Node Client.Plan Client.Ready Client.Remove Client.Ring
 		Client.Status Client.Upgrade
 		DB.HotKeys DB.SlowCalls Client.HotKeys Client.SlowCalls
