@@ -89,6 +89,24 @@ func TestDirectoryIsReplaced(t *testing.T) {
 	}
 }
 
+func TestFilesOfTheOwnDirectoryAreReplacedByCopies(t *testing.T) {
+	for _, pause := range []time.Duration{0, 2 * fileCheckInterval} {
+		onRealDisk(t, func(t *testing.T) {
+			tree := open(t, small(vfs.OS))
+			defer tree.Close()
+			c := fill(t, tree, 0, 10)
+			copyDir(t, "db", "copies")
+			for name := range readFiles(t, vfs.OS, "copies") {
+				require.NoError(t, os.Rename("copies/"+name, "db/"+name))
+			}
+			c = c.plus(fill(t, tree, 10, 10))
+			time.Sleep(pause)
+			require.NoError(t, tree.Close())
+			requireTreeHas(t, "db", small(vfs.OS), c)
+		})
+	}
+}
+
 func TestCloseReportsACopyInPlaceOfTheDeletedDirectory(t *testing.T) {
 	onRealDisk(t, func(t *testing.T) {
 		tree := open(t, small(vfs.OS))
