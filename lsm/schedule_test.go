@@ -94,10 +94,11 @@ func (s *stage) compact(mask int) {
 	if len(runs) == 0 {
 		return
 	}
+	// Read the count first, because a goroutine of the tree may finish the job as soon as it is chosen.
+	before := s.tree.stats.compactions.Load()
 	s.tree.mu.Lock() // pick runs under it
 	s.chosen = runs
 	s.tree.mu.Unlock()
-	before := s.tree.stats.compactions.Load()
 	for s.tree.stats.compactions.Load() == before {
 		_, err := s.tree.compactNext()
 		require.NoError(s.tb, err)
