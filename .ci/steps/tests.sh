@@ -19,7 +19,7 @@ step_nested() {
 
 # The long tests of these packages search the states of models or small data structures that rarely change. CI runs
 # those tests if their code has changed since the last release.
-searched='^./(crdt|gossip|merkle|replica|ring|topology|internal/(check|paxos|test/scaletest))$'
+searched='^./(crdt|gossip|merkle|replica|ring|internal/(check|paxos|topology|test/scaletest))$'
 
 # beyond_quick matches the files of tests that a plain `go test` omits or only samples.
 beyond_quick='effort\.(ChooseByLevel|SkipInQuickRun|SkipUnlessSystemRun|IsThoroughRun)|^//go:build .*system'
