@@ -20,7 +20,7 @@ const root = "../../.."
 
 func buildPresent(t *testing.T) build {
 	t.Helper()
-	return build{bin: launch.BuildAgainstSource(t, "testdata/node", root, allFiles...)}
+	return build{bin: launch.BuildAgainstSource(t, "testdata/node", root, rollingFiles...)}
 }
 
 func buildReleased(t *testing.T, version string, files ...string) build {

@@ -6,12 +6,12 @@ import "example.com/kvstore"
 
 func init() {
 	keys := [][]byte{[]byte("a secret of at least thirty-two bytes")}
-	laterOptions = func(c config, o *kvstore.Options) {
+	laterOptions = append(laterOptions, func(c config, o *kvstore.Options) {
 		if c.Archive != "" {
 			o.Archive = &kvstore.Archive{Bucket: kvstore.DirBucket(c.Archive), Keys: keys}
 		}
 		if c.RestoreFrom != "" {
 			o.RestoreFrom = &kvstore.RestoreFrom{Bucket: kvstore.DirBucket(c.RestoreFrom), Keys: keys}
 		}
-	}
+	})
 }

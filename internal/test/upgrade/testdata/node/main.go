@@ -27,6 +27,9 @@ type config struct {
 	Proxy           bool
 	// Archive and RestoreFrom are directories. A version without archives ignores them.
 	Archive, RestoreFrom string
+	// Only owners.go uses these.
+	Owners, Expect int
+	Persistent     bool
 }
 
 type question struct {
@@ -47,8 +50,8 @@ type answer struct {
 // later has the questions that need a later version.
 var later map[string]func(context.Context, *kvstore.DB, question) (answer, error)
 
-// laterOptions sets the options that need a later version.
-var laterOptions = func(config, *kvstore.Options) {}
+// laterOptions set the options that need a later version.
+var laterOptions []func(config, *kvstore.Options)
 
 func kinds(err error) (names []string) {
 	for name, kind := range map[string]error{
@@ -78,7 +81,9 @@ func serve(c config) error {
 		GossipInterval: 200 * time.Millisecond, SuspectAfter: time.Second, MaxRequest: 5 * time.Second, Proxy: c.Proxy,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	}
-	laterOptions(c, o)
+	for _, set := range laterOptions {
+		set(c, o)
+	}
 	db, err := kvstore.Open(c.Dir, o)
 	if err != nil {
 		return err
