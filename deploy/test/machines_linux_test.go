@@ -104,6 +104,9 @@ func TestMachines(t *testing.T) {
 			})
 		case "Three nodes":
 			require.Len(t, regexp.MustCompile(`(?m)^\W*kv\d.* 4096 `).FindAllString(text, -1), 3, "each has all partitions:\n%s", text)
+			for name, m := range all {
+				require.NotContains(t, read(t, m.running().log), "ignored", "%s has a setting without effect", name)
+			}
 		case "Probes":
 			require.Equal(t, "ok\nok\nhello", text[strings.Index(text, "ok\n"):])
 		case "Prometheus":
@@ -129,6 +132,7 @@ func TestMachines(t *testing.T) {
 	}
 	for _, m := range all {
 		require.Contains(t, m.running().cmd.Args, "/usr/local/bin/myservice")
+		require.Contains(t, strings.Fields(m.unit["Environment"]), "KVSTORE_PERSISTENT=true")
 	}
 	l.check(3)
 }
@@ -214,6 +218,10 @@ func (m *machine) readUnit() {
 	m.unit = map[string]string{}
 	for line := range strings.Lines(read(m.t, m.root, "etc/systemd/system/kvstore.service")) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		if name == "Environment" {
+			// systemd adds these lines up.
+			value = m.unit[name] + " " + value
+		}
 		m.unit[name] = value
 	}
 }
