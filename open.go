@@ -106,7 +106,15 @@ func (db *DB) logStart(dir string, given *Options) {
 			"to keep it, {pass a directory to Open|set --dir}"))
 	}
 	if given.Owners > 0 && !given.Persistent && given.Listen != "" && given.Archive == nil {
-		log.Warn(wording.Of("kvstore: without {Options.Persistent|--persistent} the data lasts only while instances run; make backups, best with {Options.Archive|--archive}"))
+		db.life.Go(db.warnIfOwnersLackVolumes)
+	}
+}
+
+// warnIfOwnersLackVolumes waits for the cluster, because a standby needs no volume if the owners have them.
+func (db *DB) warnIfOwnersLackVolumes() {
+	if db.cluster.AwaitReady(db.life.Context()) == nil && !db.cluster.View().Policy.Persistent {
+		db.opts.Logger.Warn(wording.Of("kvstore: without {Options.Persistent|--persistent} the data lasts only while instances run; " +
+			"make backups, best with {Options.Archive|--archive}"))
 	}
 }
 
@@ -159,7 +167,7 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	db.eraser = erase.New(life, db.store, db.cluster, db.repair, db.coord, archiveKeep)
 	db.watches = watch.New(life, db.store, db.cluster, ow, db.coord, o.WatchBytes)
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.newLoadGauges(), db.access.Sum)
-	db.inspect.AnnounceSettings(o.clusterWideSettings(), o.Proxy)
+	db.inspect.AnnounceSettings(o.clusterWideSettings(), o.Proxy, !o.Persistent)
 	db.clients = serve.New(life, db.cluster, clientHandler{db}, db.access)
 	return db.cluster.Listen()
 }

@@ -15,11 +15,14 @@ import (
 // deploys and scaling down. Call it after your service's own requests have finished. From then on Health fails, but
 // calls keep working until the node closes.
 //
-//   - A standby closes almost immediately.
+//   - A standby closes almost immediately, and leaves the cluster.
 //   - With Options.Owners, an owner hands its data over at full speed to a standby, or to the other owners if
 //     enough remain to hold all N replicas. If neither is possible, it waits for a standby.
 //   - With Options.Persistent, or without Owners, an owner keeps its data. Owners then close one at a time, each
 //     when the others are up to date. If all are stopping or most are down, the node closes at once.
+//   - With Owners and Persistent, an owner that cannot have its turn hands its data over. A pod of a StatefulSet
+//     does so only if N lower pods of its set keep running. If a set stops beside another one, Shutdown
+//     reports that the data is still on this volume.
 //
 // Owners take turns only if the cluster has data format 4 or later (see [DB.Upgrade]). With an older format, they
 // wait as in [DB.AwaitSafeToStop].
@@ -59,6 +62,9 @@ func (db *DB) Shutdown(ctx context.Context) error {
 		v, unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
 		if unsafe == nil && db.holdsDataOnEphemeralDisk(v) {
 			unsafe = wording.Errorf("it has not handed its data over, which needs other members, all with the same {Options.Owners and Persistent|--owners and --persistent}")
+		}
+		if unsafe != nil && v != nil && v.Policy.Persistent && v.Self >= 0 && v.HoldsData(int(v.Self)) {
+			unsafe = fmt.Errorf("%w; its data is still on this volume, which the cluster needs", unsafe)
 		}
 		fullStop = db.holdsDataOnEphemeralDisk(v) && allOwnersAreStopping(v)
 		return nil

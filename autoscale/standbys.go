@@ -2,6 +2,7 @@ package autoscale
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -28,14 +29,19 @@ func (s *scaler) promoteOrDemoteMember(ctx context.Context, status kvstore.Statu
 		standbys := slices.DeleteFunc(status.Members, func(m kvstore.MemberStatus) bool {
 			return !m.Standby || m.Silent || m.Stopping || m.DataCenter != o.DataCenter
 		})
-		if len(standbys) == 0 {
-			return fmt.Errorf("the %d owners need one more, and there is no standby; start another instance", len(owners))
-		}
 		sizes := zoneSizes(owners)
-		best := slices.MinFunc(standbys, func(a, b kvstore.MemberStatus) int { return sizes[a.Zone] - sizes[b.Zone] })
-		o.NodeID = best.ID
-		o.Zone = best.Zone
+		slices.SortStableFunc(standbys, func(a, b kvstore.MemberStatus) int { return sizes[a.Zone] - sizes[b.Zone] })
 		weight = owners[0].Weight
+		best := slices.IndexFunc(standbys, func(m kvstore.MemberStatus) bool {
+			// The cluster refuses to give data to a standby that lacks a volume.
+			_, err := s.db.Plan(ctx, kvstore.Change{Weights: map[string]float64{m.ID: weight}})
+			return !errors.Is(err, kvstore.ErrInvalid)
+		})
+		if best < 0 {
+			return fmt.Errorf("the %d owners need one more, and there is no standby that can take data; start another instance", len(owners))
+		}
+		o.NodeID = standbys[best].ID
+		o.Zone = standbys[best].Zone
 	}
 	swapped, err := s.compareAndSwapState(ctx, agreedScalingState{Order: o, Step: stepIdle})
 	if !swapped {

@@ -26,11 +26,13 @@ type settingsReport struct {
 	Started  time.Time
 	Settings Settings
 	IsProxy  bool `json:",omitempty"`
+	// LacksVolume is set if the member does not declare its directory persistent.
+	LacksVolume bool `json:",omitempty"`
 }
 
 // AnnounceSettings makes this node's settings available to the other members.
-func (in *Inspector) AnnounceSettings(s Settings, isProxy bool) {
-	text, _ := json.Marshal(settingsReport{in.cluster.NowForExpiry(), s, isProxy}) // cannot fail for this type
+func (in *Inspector) AnnounceSettings(s Settings, isProxy, lacksVolume bool) {
+	text, _ := json.Marshal(settingsReport{in.cluster.NowForExpiry(), s, isProxy, lacksVolume}) // cannot fail for this type
 	in.AnnounceService(settingsService, string(text))
 }
 

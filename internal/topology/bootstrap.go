@@ -236,6 +236,11 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 	}
 	e.Origin = f.survey.Origin
 	e.Policy = terms.Policy
+	withVolumes := f.selectWithVolumes(e.Members)
+	e.Policy.Persistent = len(withVolumes) > 0
+	if e.Policy.Persistent {
+		e.Members = withVolumes
+	}
 	e.Members = terms.Policy.pickInitialOwners(e.Members)
 	binary.LittleEndian.PutUint64(e.Cluster[:], a.rng.Uint64())
 	// Use this node's UID, which is never zero, as half of the cluster ID. A zero ID would mean "no cluster".

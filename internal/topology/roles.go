@@ -17,7 +17,7 @@ import (
 type Policy struct {
 	// Owners is the minimum number of members with data in each data centre. Zero disables the policy.
 	Owners int
-	// Persistent is set if nodes keep their data directories across restarts.
+	// Persistent is set if the owners keep their data directories across restarts.
 	Persistent bool
 	// ReplaceAfter is how long a member must be dead before it is replaced.
 	ReplaceAfter time.Duration

@@ -121,6 +121,8 @@ func (a *Agent) votersForNewCluster() (voters []Member, err error) {
 	}
 	for _, addr := range r.survey.Addrs {
 		p := r.answers[addr]
+		// Seeds may differ in having a volume. Those that have one become the first owners.
+		p.terms.Policy.Persistent = terms.Policy.Persistent && p.terms.Policy.Owners > 0
 		switch same := slices.IndexFunc(voters, func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }); {
 		case p.clusterExists:
 			return nil, fmt.Errorf("topology: the seed %s has met a member of a cluster; "+
@@ -171,7 +173,29 @@ func (a *Agent) votersForNewCluster() (voters []Member, err error) {
 			"start those at %s, or check the addresses that they advertise",
 			len(voters), terms.Expect, strings.Join(absent, ", "))
 	}
+	if err := r.checkEnoughVolumes(voters, terms.N); err != nil {
+		return nil, err
+	}
 	return voters, nil
+}
+
+// selectWithVolumes returns the nodes that can own data and have declared a volume.
+func (r *rollCall) selectWithVolumes(nodes []Member) []Member {
+	return slices.DeleteFunc(slices.Clone(nodes), func(m Member) bool {
+		return m.Weight == 0 || !r.answers[m.Addr].terms.Policy.Persistent
+	})
+}
+
+// checkEnoughVolumes returns an error if the voters differ in having a volume, and too few have one to hold all replicas.
+// Otherwise one stray seed with a volume would get the only copy of each key.
+func (r *rollCall) checkEnoughVolumes(voters []Member, replicas int) error {
+	withVolumes := r.selectWithVolumes(voters)
+	lacksVolume := func(m Member) bool { return m.Weight > 0 && !slices.Contains(withVolumes, m) }
+	if len(withVolumes) == 0 || len(withVolumes) >= replicas || !slices.ContainsFunc(voters, lacksVolume) {
+		return nil
+	}
+	return wording.Errorf("topology: the seeds that declare a volume become the first owners, and so far only %d of %d needed do; "+
+		"start more with a volume and {Persistent|--persistent}, or leave that setting out everywhere", len(withVolumes), replicas)
 }
 
 // isNodeReachable reports whether a node answers both at addr and at the address that it advertises.

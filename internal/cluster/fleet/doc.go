@@ -13,6 +13,8 @@
 //	roles.go     planning role changes, and deciding when an owner is declared lost
 //	owners.go    which instance becomes an owner or replaces one
 //	ordinals.go  moving ownership back to the lowest ordinals of a StatefulSet
+//	sets.go      reading names as pods of a StatefulSet, and keeping data within that set
+//	requests.go  the changes of owners that only an operator makes
 //	stop.go      when a stopping instance may close
 //	queue.go     whether to restart a partition move when more owners begin to stop
 //	instance.go  what each member reports about itself

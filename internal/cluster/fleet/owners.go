@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+
+	"example.com/kvstore/internal/base/wording"
 )
 
 // An ownerRank rates how suitable a member is as an owner. Lower is better.
@@ -18,64 +20,22 @@ const (
 	rankIneligible
 )
 
-// chooseOwners decides which members of one data centre should own data, and sets their target weights. It picks
-// the best-ranked members, so an owner loses its role only in these cases (rule: successor):
-//   - A standby takes over from it.
-//   - There are more owners than the policy asks for.
-//   - It is stopping or gone, and enough owners remain for all replicas.
+// chooseOwners decides which members of one data centre should own data, and sets their target weights.
 func (p *rolePlanner) chooseOwners(centreMembers []int) {
-	owners := 0
-	wanted := 0
-	ownerBytes := int64(0)
-	for _, i := range centreMembers {
-		if p.isOwner(i) {
-			owners++
-			ownerBytes = max(ownerBytes, p.members[i].UsedBytes)
-		}
-		// Count the members that are meant to own data. If an operator has added owners beyond Policy.Owners, this
-		// count remains the target until that setting changes.
-		if p.next[i].Goal.Weight > 0 && !p.next[i].Leaving && p.policy.Owners == p.Policy.Owners {
-			wanted++
-		}
-	}
-	replicas := cmp.Or(p.GoalN, p.Ring.N())
-	minOwners := max(p.policy.Owners, replicas)
-	ranks := map[int]ownerRank{}
-	// Decide how many owners must remain, even if some of them are stopping or unreachable. Normally that is the
-	// replication factor. If no member is healthy, keep the full configured number, because moving data between
-	// unhealthy members gains nothing.
-	kept := minOwners
-	for _, i := range centreMembers {
-		ranks[i] = p.rankMember(i, ownerBytes)
-		if ranks[i] < rankStopping {
-			kept = replicas
-		}
-	}
-	chosen := p.pickBestRanked(centreMembers, ranks, [rankIneligible + 1]int{
-		rankStaying:   max(wanted, minOwners),
-		rankAvailable: max(wanted, minOwners),
-		rankDemoted:   minOwners,
-		rankStopping:  min(owners, kept),
-		rankGone:      min(owners, kept),
-	})
-	if owners == 0 && len(chosen) < minOwners {
-		// The data centre has no owners yet, and too few candidates. Choose none, so that a stray instance does not
-		// become the centre's only replica.
+	chosen, ranks := p.pickOwners(centreMembers)
+	hasOwners := slices.ContainsFunc(centreMembers, p.isOwner)
+	isRequested := slices.ContainsFunc(centreMembers, p.isMeantToOwn)
+	if !hasOwners && (!isRequested || len(chosen) < p.minOwners()) {
+		// Only an operator gives a data centre its first owners, and only a full set (rule: first-owners). They get
+		// votes, so stray instances that name another centre would take the majority with them when they exit.
 		chosen = nil
-	}
-	if p.policy.Persistent && p.ownersAreStable(centreMembers) {
-		chosen = replaceOwnersWithLowerOrdinals(p.Epoch, chosen, slices.DeleteFunc(slices.Clone(centreMembers), func(i int) bool {
-			youngStandby := !p.isOwner(i) && p.members[i].Uptime < minStandbyUptime
-			return ranks[i] > rankDemoted || p.next[i].Leaving || youngStandby
-		}))
 	}
 	for _, i := range centreMembers {
 		switch st := &p.next[i]; {
 		case slices.Contains(chosen, i):
 			st.Goal.Weight = cmp.Or(st.Goal.Weight, p.Members[i].Weight, p.members[i].Weight)
 			if ranks[i] >= rankStopping {
-				p.waiting = fmt.Errorf("no standby can take the place of %s; start another instance, with disk space for %d MB",
-					p.Members[i].ID, 2*ownerBytes/1e6+1)
+				p.waiting = p.noSuccessorError(i)
 			}
 		case ranks[i] == rankGone:
 			st.Goal.Weight = 0
@@ -85,6 +45,70 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 			st.Goal.Weight = 0
 		}
 	}
+}
+
+func (p *rolePlanner) noSuccessorError(owner int) error {
+	id := p.Members[owner].ID
+	megabytes := 2*p.ownerBytes[p.Members[owner].DataCenter]/1e6 + 1
+	if p.policy.Persistent {
+		return wording.Errorf("no standby can take the place of %s; start it again, "+
+			"or another instance with {Options.Persistent|--persistent} and a volume that has space for %d MB", id, megabytes)
+	}
+	return fmt.Errorf("no standby can take the place of %s; start another instance, with disk space for %d MB", id, megabytes)
+}
+
+// minOwners returns the number of owners that each data centre should have at least.
+func (p *rolePlanner) minOwners() int { return max(p.policy.Owners, cmp.Or(p.GoalN, p.Ring.N())) }
+
+// isMeantToOwn reports whether the member has a target weight and is not leaving.
+func (p *rolePlanner) isMeantToOwn(member int) bool {
+	return p.next[member].Goal.Weight > 0 && !p.next[member].Leaving
+}
+
+// pickOwners returns the best-ranked members of one data centre, and the ranks of all. An owner loses its role only in
+// these cases (rule: successor):
+//   - A standby takes over from it.
+//   - There are more owners than the policy asks for.
+//   - It is stopping or gone, and enough owners remain for all replicas.
+func (p *rolePlanner) pickOwners(centreMembers []int) (chosen []int, ranks map[int]ownerRank) {
+	owners := 0
+	wanted := 0
+	for _, i := range centreMembers {
+		if p.isOwner(i) {
+			owners++
+		}
+		// Count the members that are meant to own data. If an operator has added owners beyond Policy.Owners, this
+		// count remains the target until that setting changes.
+		if p.isMeantToOwn(i) && p.policy.Owners == p.Policy.Owners {
+			wanted++
+		}
+	}
+	ranks = map[int]ownerRank{}
+	for _, i := range centreMembers {
+		ranks[i] = p.rankMember(i)
+	}
+	p.excludeOtherStandbys(centreMembers, ranks)
+	// Decide how many owners must remain, even if some of them are stopping or unreachable. Normally that is the
+	// replication factor. If no member is healthy, keep the full configured number, because moving data between
+	// unhealthy members gains nothing.
+	kept := p.minOwners()
+	if slices.ContainsFunc(centreMembers, func(i int) bool { return ranks[i] < rankStopping }) {
+		kept = cmp.Or(p.GoalN, p.Ring.N())
+	}
+	chosen = p.pickBestRanked(centreMembers, ranks, [rankIneligible + 1]int{
+		rankStaying:   max(wanted, p.minOwners()),
+		rankAvailable: max(wanted, p.minOwners()),
+		rankDemoted:   p.minOwners(),
+		rankStopping:  min(owners, kept),
+		rankGone:      min(owners, kept),
+	})
+	if p.policy.Persistent && p.ownersAreStable(centreMembers) {
+		chosen = replaceOwnersWithLowerOrdinals(p.Epoch, p.names, chosen, slices.DeleteFunc(slices.Clone(centreMembers), func(i int) bool {
+			youngStandby := !p.isOwner(i) && p.members[i].Uptime < minStandbyUptime
+			return ranks[i] > rankDemoted || p.next[i].Leaving || youngStandby
+		}))
+	}
+	return chosen, ranks
 }
 
 // pickBestRanked picks owners from the candidates, best rank first. A candidate of rank r is picked only if fewer
@@ -114,17 +138,17 @@ func (p *rolePlanner) pickBestRanked(candidates []int, ranks map[int]ownerRank, 
 }
 
 // compareExpectedLifetime returns a negative number if member a is likely to run longer than b. A deploy terminates
-// the oldest instances first, and a StatefulSet scales down from its highest ordinal.
+// the oldest instances first. With volumes, the StatefulSet that holds the data outlasts other instances, and it scales
+// down from its highest ordinal.
 func (p *rolePlanner) compareExpectedLifetime(a, b int) int {
 	if p.policy.Persistent {
-		return comparePodOrdinals(p.Epoch, a, b)
+		return cmp.Or(p.ownersByStem[p.names[b].stem]-p.ownersByStem[p.names[a].stem], comparePodOrdinals(p.Epoch, a, b))
 	}
 	return cmp.Compare(p.members[a].Uptime, p.members[b].Uptime)
 }
 
-// rankMember rates the member as a potential owner. ownerBytes is the data size of the largest owner in its data
-// centre, and determines how much free disk space a standby needs.
-func (p *rolePlanner) rankMember(member int, ownerBytes int64) ownerRank {
+// rankMember rates the member as a potential owner.
+func (p *rolePlanner) rankMember(member int) ownerRank {
 	m := p.members[member]
 	st := p.next[member]
 	switch {
@@ -141,12 +165,26 @@ func (p *rolePlanner) rankMember(member int, ownerBytes int64) ownerRank {
 			return rankStaying
 		}
 		return rankIneligible
-	case m.Weight == 0, !p.HoldsData(member) && m.FreeBytes >= 0 && m.FreeBytes < 2*ownerBytes:
+	case !p.isFitStandby(member):
 		return rankIneligible
 	case st.Goal.Weight > 0:
 		return rankStaying
 	}
 	return rankAvailable
+}
+
+// isFitStandby reports whether the member, which is no owner, has said that it can take an owner's data.
+func (p *rolePlanner) isFitStandby(member int) bool {
+	m := p.members[member]
+	neededBytes := 2 * p.ownerBytes[p.Members[member].DataCenter]
+	hasSpace := p.HoldsData(member) || m.FreeBytes < 0 || m.FreeBytes >= neededBytes
+	return m.Fit() && m.Stop == 0 && m.Weight > 0 && hasSpace && !p.lacksVolume(member)
+}
+
+// lacksVolume reports whether the member could store data, but declares no volume in a cluster that needs one (rule: volumes).
+func (p *rolePlanner) lacksVolume(member int) bool {
+	m := p.members[member]
+	return p.policy.Persistent && m.Answered && m.Weight > 0 && !m.Policy.Persistent
 }
 
 func (p *rolePlanner) rankOwner(member int) ownerRank {
@@ -158,15 +196,8 @@ func (p *rolePlanner) rankOwner(member int) ownerRank {
 		}
 		p.waiting = why
 	}
-	// Owners with persistent volumes keep their data across a restart, but must restart one at a time. If the
-	// member wants to stop while another owner is stopping or unreachable, it hands its data to a standby instead
-	// of waiting.
-	blocksTurn := func(j int) bool {
-		missingOwner := p.isOwner(j) && p.isUnreachableByMajority(j, urgentReplaceAfter)
-		return j != member && (p.isWaitingToStop(j) || missingOwner)
-	}
 	switch {
-	case p.isStoppingWithEphemeralDisk(member), p.isWaitingToStop(member) && p.anyMember(blocksTurn), m.Answered && m.Weight == 0:
+	case p.isStoppingWithEphemeralDisk(member), p.handsOverInsteadOfWaiting(member), m.Answered && m.Weight == 0:
 		return rankStopping
 	case p.next[member].Goal.Weight == 0:
 		return rankDemoted

@@ -183,7 +183,7 @@ func countEqualPairs(c *kvtest.Cluster) (pairs int) {
 			}
 			for _, other := range copies {
 				if other.sum.Sum == own.sum.Sum && other.store.Place().Number == own.store.Place().Number {
-					require.Equal(c.T, other.record.Value, own.record.Value, coldKey(i))
+					require.Equal(c.T, string(other.record.Value), string(own.record.Value), coldKey(i))
 					pairs++
 				}
 			}

@@ -35,6 +35,17 @@ func startInNewCentre(w *world) {
 	w.start(3)
 }
 
+func withVolume(o *kvstore.Options) { o.Persistent = true }
+
+// loseOwnerBesideStandbyWithoutVolume leaves the owner 2 down.
+func loseOwnerBesideStandbyWithoutVolume(w *world) {
+	w.setAll(withVolume)
+	w.settings[3].Persistent = false
+	w.form(0, 1, 2)
+	w.join(3)
+	w.Crash(2)
+}
+
 var ownerRows = []row{
 	{
 		name: "an owner stops while two of five are down",
@@ -117,6 +128,22 @@ var ownerRows = []row{
 		remedy: func(w *world) { w.NoError(w.db().Remove(w.ctx, w.Node(w.culprit("%s is not replaced")).ID())) },
 	},
 	{
+		name: "the only pod of a zone is scaled away",
+		cause: func(w *world) {
+			for i := range w.settings {
+				w.settings[i].Zone = []string{"a", "b", "a", "c"}[i%4]
+			}
+			w.setAll(withOwners)
+			w.setAll(withVolume)
+			w.form(0, 1, 3)
+			w.join(2)
+			w.NoError(w.Node(3).DB().Shutdown(w.ctx))
+			w.stop(3)
+		},
+		says:   []string{"Until then, a deploy can make calls fail"},
+		remedy: func(w *world) { w.obey("Until then, a deploy can make calls fail") },
+	},
+	{
 		name: "the only owner of a data centre is dead",
 		cause: func(w *world) {
 			w.setAll(withOwners)
@@ -141,11 +168,71 @@ var ownerRows = []row{
 	{
 		name:  "a data centre is added",
 		cause: startInNewCentre,
-		says:  []string{"to add that centre, start"},
+		says:  []string{"to add that centre, name its"},
 		remedy: func(w *world) {
-			w.Equal(3, w.speaker("start 3 instances there"))
+			w.Equal(3, w.speaker("name its 3 first owners with 'kvctl change --weight'"))
+			w.start(4, 5)
+			w.hear("has only standbys")
+			followWeights(w, "has only standbys")
+		},
+	},
+	{
+		name: "a data centre with volumes is added",
+		cause: func(w *world) {
+			w.setAll(withVolume)
+			startInNewCentre(w)
 			w.start(4, 5)
 		},
+		says:   []string{"has only standbys"},
+		remedy: func(w *world) { followWeights(w, "has only standbys") },
+	},
+	{
+		name: "an owner is down, and no standby has a volume",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.Owners = 3 })
+			loseOwnerBesideStandbyWithoutVolume(w)
+		},
+		says:   []string{"and no standby declares a volume"},
+		remedy: func(w *world) { w.start(w.culprit("%s does not answer, and no standby declares")) },
+	},
+	{
+		name: "an owner is dead, and no standby has a volume",
+		cause: func(w *world) {
+			w.setAll(withOwners)
+			loseOwnerBesideStandbyWithoutVolume(w)
+		},
+		says: []string{"and a volume that has space for"},
+		remedy: func(w *world) {
+			w.Equal(2, w.culprit("can take the place of %s;"))
+			w.start(4)
+		},
+	},
+	{
+		name: "one owner declares a volume",
+		cause: func(w *world) {
+			formWithOwners(w)
+			w.setAll(withVolume)
+			w.roll(0)
+		},
+		says: []string{"the owners differ in"},
+		remedy: func(w *world) {
+			w.Equal(0, w.speaker("the owners differ in"))
+			w.roll(1, 2)
+		},
+	},
+	{
+		name: "one seed declares a volume",
+		cause: func(w *world) {
+			w.setAll(withOwners)
+			withVolume(&w.settings[0])
+			w.begin(0, 1, 2)
+		},
+		says: []string{"the seeds that declare a volume become the first owners"},
+		remedy: func(w *world) {
+			w.settings[0].Persistent = false
+			w.restart(0)
+		},
+		forAll: true,
 	},
 	{
 		name: "one member has Owners",

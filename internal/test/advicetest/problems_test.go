@@ -203,10 +203,11 @@ func (w *world) formInZones(first []string, later ...string) {
 	w.idle(rollPause)
 }
 
-func followZoneCommand(w *world) {
+// followWeights runs the change of weights in the latest message with the substring.
+func followWeights(w *world, part string) {
 	w.tookNames = true
 	change := kvstore.Change{Weights: map[string]float64{}}
-	list := regexp.MustCompile(`'kvctl change --weight (\S+)'`).FindStringSubmatch(w.said("to spread them"))[1]
+	list := regexp.MustCompile(`'kvctl change --weight (\S+)'`).FindStringSubmatch(w.said(part))[1]
 	for pair := range strings.SplitSeq(list, ",") {
 		id, text, _ := strings.Cut(pair, "=")
 		weight, err := strconv.ParseFloat(text, 64)
@@ -216,6 +217,10 @@ func followZoneCommand(w *world) {
 	for _, err := range w.db().Change(w.ctx, change) {
 		w.NoError(err)
 	}
+}
+
+func followZoneCommand(w *world) {
+	followWeights(w, "to spread them")
 	epoch := w.status(w.Node(0)).Epoch
 	w.idle(time.Minute)
 	w.Equal(epoch, w.status(w.Node(0)).Epoch, "the cluster keeps the new owners")

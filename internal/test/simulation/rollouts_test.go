@@ -111,7 +111,7 @@ func TestSimOwnersThatReturnKeepTheirData(t *testing.T) {
 }
 
 func TestSimOwnersReturnToLowOrdinals(t *testing.T) {
-	inZones := func(i int, o *kvstore.Options) { o.Zone = fmt.Sprint(i % 3) }
+	inZones := func(i int, o *kvstore.Options) { o.NodeID, o.Zone = fmt.Sprint("pod-", i), fmt.Sprint(i%3) }
 	scenario{instances: 6, persistent: true, tune: inZones, play: func(s *service) {
 		for i := range 2 {
 			s.Crash(i + 1)
