@@ -99,8 +99,6 @@ func (c *Counter) addAndGet(ctx context.Context, delta int64, opts []CounterOpti
 // Besides the errors of Get, Value can return ErrWrongType. If concurrent changes together overflow an int64, it
 // returns ErrOverflow until further changes bring the count back into range.
 func (c Counter) Value(ctx context.Context, opts ...GetOption) (int64, error) {
-	ctx, loan := c.at.borrow(ctx)
-	defer loan.End()
 	it, err := c.at.getItem(ctx, opts)
 	if err != nil {
 		return 0, err

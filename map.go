@@ -169,8 +169,6 @@ func readFieldsOfKind[T any](
 // Get returns ErrNotFound if the field or the key is absent. It can also return ErrOverflow, like [Counter.Value], and
 // the errors of [Map.State].
 func (m Map) Get(ctx context.Context, name string, opts ...GetOption) ([]byte, error) {
-	ctx, loan := m.at.borrow(ctx)
-	defer loan.End()
 	m.at.only = name
 	hash, err := m.hashFromItem(m.at.withField(name, crdt.ScalarKind).getItem(ctx, opts))
 	if err != nil {

@@ -59,8 +59,6 @@ func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) 
 // A remote client normally receives only the answer. It fetches the whole set if the set has siblings or is a field
 // of a map, or if the client is wrapped by [MergeableBy] or recorded by kvtest.
 func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (bool, error) {
-	ctx, loan := s.at.borrow(ctx)
-	defer loan.End()
 	it, membership, err := s.askContainsOrFetchSet(ctx, element, opts)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, err
