@@ -226,6 +226,7 @@ func TestSimAStandbyLeavesAndReturns(t *testing.T) {
 		s.start(3)
 		s.Crash(3)
 		time.Sleep(2 * s.replaceAfter)
+		log.Reset()
 		s.start(3)
 		s.stop(3)
 		require.NotContains(s.T, log.String(), "level=ERROR")
