@@ -59,8 +59,9 @@ func (p *rolePlanner) isPodOfSet(member int) bool {
 	return p.policy.Persistent && p.names.isInSet(member)
 }
 
-// mayHandOver reports whether a stopping owner may give its data away. A pod of a StatefulSet may only if lower pods
-// that keep running can hold all replicas. Otherwise the whole set may be stopping, and its volumes outlast any standby.
+// mayHandOver reports whether an owner that is stopping or briefly absent may give its data away. A pod of a
+// StatefulSet may only if lower pods that keep running can hold all replicas. Otherwise the whole set may be stopping,
+// and its volumes outlast any standby.
 func (p *rolePlanner) mayHandOver(owner int) bool {
 	if !p.isPodOfSet(owner) {
 		return true
@@ -94,8 +95,8 @@ func (p *rolePlanner) yieldsOnlyToLowerPods(owner int, rank ownerRank) bool {
 	if !p.isOwner(owner) || p.next[owner].Leaving || rank == rankStaying || !p.isPodOfSet(owner) {
 		return false
 	}
-	if rank == rankGone && p.isUnreachableByMajority(owner, p.policy.ReplaceAfter) {
-		return false
+	if rank == rankGone {
+		return !p.isUnreachableByMajority(owner, p.policy.ReplaceAfter)
 	}
 	// If the lower pod that takes the data back drops out, the owner must not be left to any other standby.
 	takesDataBack := func(i int) bool {

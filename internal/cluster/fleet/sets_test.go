@@ -114,10 +114,10 @@ func TestDataStaysWithinItsSet(t *testing.T) {
 			d.silence("db-2", 2*urgentReplaceAfter)
 			d.stop("db-1")
 		}, low, "a standby takes its place once"},
-		{"one that has crashed is", low, "web-0", func(d *deployment) {
-			d.silence("db-2", 2*urgentReplaceAfter)
-			d.stop("db-1")
-		}, "db-0 db-1 web-0", ""},
+		{"unless lower pods can take over", "db-0 db-3 db-4", "a db-1 db-2", func(d *deployment) {
+			d.silence("db-4", 2*urgentReplaceAfter)
+			d.stop("db-3")
+		}, low, ""},
 		{"its own set replaces a dead pod first", "store-0 store-1 store-2", "a store-3", func(d *deployment) {
 			d.silence("store-1", 2*replaceAfter)
 		}, "store-0 store-2 store-3", ""},

@@ -47,7 +47,8 @@ type mixedService struct {
 	instances   []instance
 	pods, zones int
 	// excused holds the machines that have been dead, and may therefore be replaced by any instance with a volume.
-	excused map[int]bool
+	excused  map[int]bool
+	lastSeen [machines]time.Duration
 	// last holds the owners at the last check, in the epoch lastEpoch.
 	last      []int
 	lastEpoch uint64
@@ -112,7 +113,22 @@ func (m *mixedService) watch(d time.Duration) {
 				m.Restart(n.Index)
 			}
 		}
+		m.excuseTheDead()
 		m.checkOwners()
+	}
+}
+
+// excuseTheDead notes the instances that have been away for ReplaceAfter, however they have stopped.
+func (m *mixedService) excuseTheDead() {
+	for i, n := range m.Nodes() {
+		hasClosed := m.stopping[i] != nil && len(m.stopping[i].result) > 0
+		if n.Runs() && !hasClosed {
+			m.lastSeen[i] = m.Now()
+		}
+		// The owners count in ticks, and may need a moment to reach an instance that is back.
+		if m.Now()-m.lastSeen[i] > m.replaceAfter-3*time.Second {
+			m.excused[i] = true
+		}
 	}
 }
 
@@ -155,8 +171,8 @@ func (m *mixedService) checkOwners() {
 // shutDown terminates instances up to seconds apart, and waits until they have exited, safely or not.
 func (m *mixedService) shutDown(machines []int) {
 	apart := oneOf(m.dice, 0, time.Second, 8*time.Second)
-	began := m.Now()
 	for _, i := range machines {
+		m.T.Log(m.Now(), "stopping", m.instances[i].name)
 		m.terminate(m.Cluster, i)
 		m.watch(m.dice.upTo(apart + 1))
 	}
@@ -166,12 +182,6 @@ func (m *mixedService) shutDown(machines []int) {
 		}
 		err := m.exited(m.Cluster, i)
 		require.True(m.T, err == nil || errors.Is(err, kvstore.ErrNotReady), err)
-	}
-	// An instance that stays away for ReplaceAfter is dead, however it has stopped.
-	if m.Now()-began > m.replaceAfter-5*time.Second && len(machines) < 3 {
-		for _, i := range machines {
-			m.excused[i] = true
-		}
 	}
 }
 
@@ -227,9 +237,6 @@ func (m *mixedService) scale() {
 		removed = append(removed, m.pods-1)
 	}
 	m.shutDown(removed)
-	for _, i := range removed {
-		m.excused[i] = true
-	}
 	m.watch(time.Duration(len(removed)) * 2 * m.replaceAfter)
 	for _, i := range removed {
 		if slices.Contains(m.last, i) {
@@ -244,7 +251,7 @@ func (m *mixedService) scale() {
 
 func (m *mixedService) crashPod() {
 	i := m.dice.IntN(m.pods)
-	m.excused[i] = true
+	m.T.Log(m.Now(), "crashing", m.instances[i].name)
 	m.Crash(i)
 	m.watch(m.dice.upTo(3 * m.replaceAfter))
 	m.Restart(i)
