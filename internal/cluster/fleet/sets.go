@@ -69,7 +69,10 @@ func (p *rolePlanner) mayHandOver(owner int) bool {
 	heirs := 0
 	for i, m := range p.members {
 		isHeir := p.names.isLowerPod(i, owner) && p.Members[i].DataCenter == p.Members[owner].DataCenter
-		keepsRunning := !m.Silent && p.next[i].Stop == 0 && !p.next[i].Leaving
+		// An owner that waits for its turn stays until the absent pod's data has moved. If it did not count, a deploy after
+		// scaling down would wait for the removed pod.
+		awaitsAbsentPod := p.members[owner].Silent && p.isWaitingToStop(i)
+		keepsRunning := !m.Silent && !p.next[i].Leaving && (p.next[i].Stop == 0 || awaitsAbsentPod)
 		// A member that is one epoch behind has reported nothing. It still counts if it has been chosen for data.
 		takesData := p.Standing(i).Goal.Weight > 0 || p.isOwner(i) || p.isFitStandby(i)
 		if isHeir && keepsRunning && takesData {

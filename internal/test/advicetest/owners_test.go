@@ -144,6 +144,18 @@ var ownerRows = []row{
 		remedy: func(w *world) { w.obey("Until then, a deploy can make calls fail") },
 	},
 	{
+		name: "the fourth owner is scaled away",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.Owners = 4 })
+			w.setAll(withVolume)
+			w.form(0, 1, 2, 3)
+			w.NoError(w.Node(3).DB().Shutdown(w.ctx))
+			w.stop(3)
+		},
+		says:   []string{"has shut down with its data"},
+		remedy: func(w *world) { w.obey("has shut down with its data") },
+	},
+	{
 		name: "the only owner of a data centre is dead",
 		cause: func(w *world) {
 			w.setAll(withOwners)

@@ -101,6 +101,17 @@ func TestSimASetIsScaledDown(t *testing.T) {
 			})
 		}}.once)
 	}
+	t.Run("and deployed", scenario{instances: 5, persistent: true, tune: tune, play: func(s *service) {
+		s.underLoad(func() {
+			s.stop(4)
+			s.await("four owners", func() bool { return len(s.owners()) == 4 })
+			s.stop(3)
+			for i := 2; i >= 0; i-- {
+				s.stop(i)
+				s.start(i)
+			}
+		})
+	}}.once)
 }
 
 // The instances declare volumes that they do not have.
