@@ -59,8 +59,9 @@ func (p *rolePlanner) isPodOfSet(member int) bool {
 	return p.policy.Persistent && p.names.isInSet(member)
 }
 
-// mayHandOver reports whether a stopping owner may give its data away. A pod of a StatefulSet may only if lower pods
-// that keep running can hold all replicas. Otherwise the whole set may be stopping, and its volumes outlast any standby.
+// mayHandOver reports whether an owner that is stopping or briefly absent may give its data away. A pod of a
+// StatefulSet may only if lower pods that keep running can hold all replicas. Otherwise the whole set may be stopping,
+// and its volumes outlast any standby.
 func (p *rolePlanner) mayHandOver(owner int) bool {
 	if !p.isPodOfSet(owner) {
 		return true
@@ -68,7 +69,10 @@ func (p *rolePlanner) mayHandOver(owner int) bool {
 	heirs := 0
 	for i, m := range p.members {
 		isHeir := p.names.isLowerPod(i, owner) && p.Members[i].DataCenter == p.Members[owner].DataCenter
-		keepsRunning := !m.Silent && p.next[i].Stop == 0 && !p.next[i].Leaving
+		// An owner that waits for its turn stays until the absent pod's data has moved. If it did not count, a deploy after
+		// scaling down would wait for the removed pod.
+		awaitsAbsentPod := p.members[owner].Silent && p.isWaitingToStop(i)
+		keepsRunning := !m.Silent && !p.next[i].Leaving && (p.next[i].Stop == 0 || awaitsAbsentPod)
 		// A member that is one epoch behind has reported nothing. It still counts if it has been chosen for data.
 		takesData := p.Standing(i).Goal.Weight > 0 || p.isOwner(i) || p.isFitStandby(i)
 		if isHeir && keepsRunning && takesData {
@@ -94,8 +98,8 @@ func (p *rolePlanner) yieldsOnlyToLowerPods(owner int, rank ownerRank) bool {
 	if !p.isOwner(owner) || p.next[owner].Leaving || rank == rankStaying || !p.isPodOfSet(owner) {
 		return false
 	}
-	if rank == rankGone && p.isUnreachableByMajority(owner, p.policy.ReplaceAfter) {
-		return false
+	if rank == rankGone {
+		return !p.isUnreachableByMajority(owner, p.policy.ReplaceAfter)
 	}
 	// If the lower pod that takes the data back drops out, the owner must not be left to any other standby.
 	takesDataBack := func(i int) bool {
