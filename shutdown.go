@@ -63,7 +63,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 		if unsafe == nil && db.holdsDataOnEphemeralDisk(v) {
 			unsafe = wording.Errorf("it has not handed its data over, which needs other members, all with the same {Options.Owners and Persistent|--owners and --persistent}")
 		}
-		if unsafe != nil && v != nil && v.Policy.Persistent && v.Self >= 0 && v.HoldsData(int(v.Self)) {
+		if unsafe != nil && v != nil && db.opts.Persistent && v.Policy.Persistent && v.Self >= 0 && v.HoldsData(int(v.Self)) {
 			unsafe = fmt.Errorf("%w; its data is still on this volume, which the cluster needs", unsafe)
 		}
 		fullStop = db.holdsDataOnEphemeralDisk(v) && allOwnersAreStopping(v)

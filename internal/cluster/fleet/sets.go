@@ -56,7 +56,7 @@ func (n podNames) isInSet(member int) bool {
 
 // isPodOfSet reports whether the member's data must stay within a StatefulSet (rule: volumes).
 func (p *rolePlanner) isPodOfSet(member int) bool {
-	return p.policy.Persistent && p.names.isInSet(member)
+	return p.policy.Persistent && !p.lacksVolume(member) && p.names.isInSet(member)
 }
 
 // mayHandOver reports whether an owner that is stopping or briefly absent may give its data away. A pod of a

@@ -108,6 +108,11 @@ func TestDataStaysWithinItsSet(t *testing.T) {
 			d.members["x"].Policy.Persistent = false
 			d.stop("app-b2k4x", "app-m8q7z")
 		}, "app-t5w9c y z", ""},
+		{"owners without a volume hand over", "db-0 tmp-1 tmp-2", "db-1 db-2", func(d *deployment) {
+			d.members["tmp-1"].Policy.Persistent = false
+			d.members["tmp-2"].Policy.Persistent = false
+			d.stop("tmp-1", "tmp-2")
+		}, low, ""},
 		{"a pod that has stopped is not replaced for the next one", low, "web-0", func(d *deployment) {
 			d.stop("db-2")
 			d.plan()

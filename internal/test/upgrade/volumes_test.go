@@ -40,6 +40,8 @@ func TestOldRulesForVolumes(t *testing.T) {
 		d.restart(after, "tmp-2")
 		d.restart(after, "web-2")
 		d.restart(after, "store-1")
+		// The old store-1 may have given the data to these two, which must hand it over before they lose their directories.
+		d.restart(after, "tmp-1", "tmp-2")
 		d.finish()
 	})
 	t.Run("shorter names", func(t *testing.T) {
