@@ -113,7 +113,9 @@ func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group 
 	m := newMirror[T]()
 	life, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	m.stop = stop
-	go m.watchLoop(life, New(kv, codec), kvstore.Group(strings.Clone(string(group))))
+	values := New(kv, codec)
+	values.codec = recoveringCodec[T]{values.codec}
+	go m.watchLoop(life, values, kvstore.Group(strings.Clone(string(group))))
 	select {
 	case <-m.loaded:
 		return m, nil
@@ -126,6 +128,19 @@ func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group 
 		return nil, fmt.Errorf("%w: %v", m.mu.failed, m.mu.stale)
 	}
 	return nil, m.mu.failed
+}
+
+// A recoveringCodec turns a panic in Decode into an error. A mirror decodes on its own goroutine, where one bad value
+// would otherwise end every process that mirrors it.
+type recoveringCodec[T any] struct{ Codec[T] }
+
+func (c recoveringCodec[T]) Decode(b []byte) (value T, err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("the codec panicked: %v", p)
+		}
+	}()
+	return c.Codec.Decode(b)
 }
 
 func newMirror[T any]() *Mirror[T] {
@@ -213,7 +228,9 @@ func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T], group kvst
 			err = context.Cause(ctx)
 		}
 		m.setFailed(err)
-		if ctx.Err() != nil || m.asOf.Load() == nil || !kvstore.Retryable(err) {
+		// A merge function that panics ends the watch with ErrWrongType, but only until the key is corrected.
+		mayRecover := kvstore.Retryable(err) || errors.Is(err, kvstore.ErrWrongType)
+		if ctx.Err() != nil || m.asOf.Load() == nil || !mayRecover {
 			return
 		}
 		_ = run.Pause(ctx, retryAfter) // a cancelled ctx is detected in the next iteration

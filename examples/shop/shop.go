@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json/jsontext"
 	"errors"
 	"math"
 	"slices"
@@ -166,6 +167,8 @@ type event struct {
 	ID   string
 	Time time.Time
 	Text string
+	// Unknown keeps a newer build's fields, so that an older build can still replace the oldest event.
+	Unknown jsontext.Value `json:",embed"`
 }
 
 func (s *shop) addToFeed(ctx context.Context, user string, e event) error {
