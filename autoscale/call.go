@@ -3,6 +3,7 @@ package autoscale
 import (
 	"cmp"
 	"context"
+	"fmt"
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
@@ -67,7 +68,15 @@ func (s *scaler) callWithTimeout(ctx context.Context, fn func(context.Context, O
 	ctx, done := context.WithTimeout(ctx, s.Timeout)
 	defer done()
 	result := make(chan error, 1) // never closed
-	s.calls.Go(func() { result <- fn(ctx, o) })
+	s.calls.Go(func() {
+		// No caller can recover on this goroutine, and each member that took over the step would crash in turn.
+		defer func() {
+			if p := recover(); p != nil {
+				result <- fmt.Errorf("panic: %v", p)
+			}
+		}()
+		result <- fn(ctx, o)
+	})
 	failure, err := run.Wait(ctx, run.Forever, result)
 	return cmp.Or(failure, err)
 }
