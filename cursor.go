@@ -12,15 +12,15 @@ import (
 // A Cursor is a position in the order of a Scan. As an option it resumes a Scan after that position, also in
 // another process. The zero Cursor is the beginning.
 //
-// A Cursor is a key, which may be binary, or the result of [Cursor.Text]. It can be encoded as JSON without loss. A
-// Scan fails with ErrInvalid if it detects that the cursor is corrupt, or if the cursor does not belong to the
+// The cursor of an item is text that survives JSON and URLs unchanged; see [Cursor.Text]. A key is a valid Cursor too.
+// A Scan fails with ErrInvalid if it detects that the cursor is corrupt, or if the cursor does not belong to the
 // scanned Group.
 type Cursor string
 
 func (Cursor) scanOption() {}
 
-// Cursor returns the item's position in the order of a Scan.
-func (it Item) Cursor() Cursor { return Cursor(cursor.FromKey(it.Key)) }
+// Cursor returns the item's position in the order of a Scan, in the form of [Cursor.Text].
+func (it Item) Cursor() Cursor { return Cursor(cursor.Encode(it.Key)) }
 
 // Text returns the cursor in a form for URLs, which has only ASCII letters, digits, '-' and '_'. Convert it back with
 // Cursor(text). The text includes a checksum, but does not hide the key. It is empty for the zero Cursor.
@@ -52,7 +52,7 @@ func (c *Cursor) UnmarshalText(text []byte) error {
 	if err != nil {
 		return err
 	}
-	*c = Cursor(cursor.FromKey(key))
+	*c = Cursor(cursor.Encode(key))
 	return nil
 }
 

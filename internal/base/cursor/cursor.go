@@ -23,15 +23,6 @@ const Corrupted = marker + "corrupted"
 
 var encoding = base64.RawURLEncoding.Strict()
 
-// FromKey returns the scan cursor for a key, which is normally the key itself. If Decode would mistake the raw key
-// for an encoded or corrupted cursor, FromKey returns the encoded form instead.
-func FromKey(key string) string {
-	if IsEncoded(key) || isMangledGroupKey(key) {
-		return Encode(key)
-	}
-	return key
-}
-
 // Encode returns a URL-safe, checksummed cursor for key. It returns "" for the empty key.
 func Encode(key string) string {
 	if key == "" {
@@ -57,7 +48,7 @@ func IsItemNameRatherThanCursor(s, scannedGroup string) bool {
 func Decode(cursor string) (string, error) {
 	if isMangledGroupKey(cursor) {
 		return "", errs.Invalidf("the cursor is corrupted: JSON or a similar format has replaced its binary bytes; " +
-			"start the scan again without it{, and pass cursors on with the type Cursor or as Cursor.Text|}")
+			"start the scan again without it{, and pass on the result of Item.Cursor instead of a key|}")
 	}
 	if !IsEncoded(cursor) {
 		return cursor, nil

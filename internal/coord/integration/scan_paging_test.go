@@ -34,6 +34,7 @@ func TestCursorSurvivesJSONAndURLs(t *testing.T) {
 		var decoded kvstore.Cursor
 		throughJSON(t, cursor, &decoded)
 		require.Equal(t, cursor, decoded)
+		require.Regexp(t, `^[\w-]*$`, string(cursor))
 		require.Regexp(t, `^[\w-]*$`, cursor.Text())
 		for _, form := range []kvstore.Cursor{cursor, kvstore.Cursor(cursor.Text())} {
 			call, err := kvstore.CallOf([]kvstore.ScanOption{form})
