@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -126,8 +127,9 @@ func (e Event) String() string {
 // node's clock: a node with a slower clock may still return the value, and a renewal in progress may bring it back.
 //
 // The loop body may be arbitrarily slow. The watch survives dead owners, network splits and rebalancing; see
-// [Stale]. It ends with an error when ctx ends, with ErrClosed, or with ErrOverloaded if the keys exceed
-// Options.WatchBytes. Unlike a Group, a Prefix makes every owner read all its keys when the watch starts.
+// [Stale]. It ends with an error when ctx ends, with ErrClosed, with ErrWrongType if a [MergeFunc] panics, or with
+// ErrOverloaded if the keys exceed Options.WatchBytes. Unlike a Group, a Prefix makes every owner read all its keys
+// when the watch starts.
 func (db *DB) Watch(ctx context.Context, opts ...WatchOption) iter.Seq2[Event, error] {
 	call, err := CallOf(opts)
 	return func(yield func(Event, error) bool) {
@@ -162,20 +164,21 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 		return err
 	}
 	defer w.Close()
+	var mergeErr error
 	yieldEvent := func(e watch.Event[watch.ReadResult]) bool {
 		event := Event{Kind: EventKind(e.Kind), AsOf: e.AsOf, Position: WatchCursor(e.Cursor)}
 		if e.Cause != nil {
 			event.Cause = db.toPublicError(e.Cause)
 		}
 		if e.State != nil {
-			event.Item = db.itemFromWatchResult(e.State.Key, e.State.Value)
+			event.Item, mergeErr = db.itemFromWatchResult(e.State.Key, e.State.Value)
 		}
-		return yield(event, nil)
+		return mergeErr == nil && yield(event, nil)
 	}
 	for {
 		update, err := w.AwaitUpdate(ctx, woken)
 		if err != nil || !differ.EmitEvents(update, yieldEvent) {
-			return err
+			return cmp.Or(err, mergeErr)
 		}
 	}
 }
@@ -198,20 +201,18 @@ func (db *DB) startWatcher(filter wire.KeyFilter, level Consistency, heartbeat b
 }
 
 // itemFromWatchResult converts a record read by a watch to an Item, copying the value.
-func (db *DB) itemFromWatchResult(key string, r watch.ReadResult) Item {
+func (db *DB) itemFromWatchResult(key string, r watch.ReadResult) (Item, error) {
 	r.Record.Value = append([]byte{}, r.Record.Value...)
-	// Decoding cannot fail, because the watch has already decoded this record.
-	it, _ := db.opts.Conflicts.itemFromRecord(key, r.Record, func() time.Time { return r.At })
-	return it
+	return db.opts.Conflicts.itemFromRecord(key, r.Record, func() time.Time { return r.At })
 }
 
 func (s clientHandler) Watch(begin wire.WatchCommand, wake func()) (*watch.Watcher, error) {
 	return s.db.startWatcher(begin.KeyFilter, Consistency(begin.Level), begin.Heartbeat, wake)
 }
 
-func (s clientHandler) Watched(state *watch.KeyState[watch.ReadResult]) wire.Item {
-	it := s.db.itemFromWatchResult(state.Key, state.Value)
+func (s clientHandler) Watched(state *watch.KeyState[watch.ReadResult]) (wire.Item, error) {
+	it, err := s.db.itemFromWatchResult(state.Key, state.Value)
 	sent := it.toWire()
 	sent.Key = state.Key
-	return sent
+	return sent, err
 }

@@ -13,6 +13,7 @@ import (
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/base/wording"
 	"example.com/kvstore/internal/store"
@@ -295,6 +296,8 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 		return Skipped, wording.Of("it was only renewed, and its earlier expiry would delete it; {Keys.IncludeRenewed|--include-renewed} does that"), nil
 	case countConflictingSiblings(before) > 0:
 		return Skipped, "it had several values", nil
+	case action == Restored && group.IsAltered(after.Key):
+		return Skipped, "it is an altered key of a group, which can no longer be written", nil
 	case u.dryRun:
 		return action, "", nil
 	}

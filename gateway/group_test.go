@@ -84,3 +84,12 @@ func TestCountersAndSetsExpire(t *testing.T) {
 	}
 	require.JSONEq(t, `{"value":7}`, c.want(200, "POST /counters/counters?get=true", `{"add":1}`).Body.String())
 }
+
+func TestAlteredGroupKeyIsRefused(t *testing.T) {
+	c := caller{t, Handler(open(t, nil), nil)}
+	key := url.QueryEscape(kvstore.Group("g").Key("a") + "x")
+	c.want(400, "PUT /kv/?key="+key, "v")
+	c.want(400, "POST /counters/?key="+key, `{"add":1}`)
+	c.want(404, "GET /kv/?key="+key, "")
+	c.want(204, "DELETE /kv/?key="+key, "")
+}

@@ -152,6 +152,20 @@ func TestImportTellsOfWritesThatMayComeLate(t *testing.T) {
 	})
 }
 
+func TestImportRefusesOnlyAnAlteredGroupKey(t *testing.T) {
+	im := importer{kv: inMemory(t, kvstore.LastWriterWins), out: quiet(), retrier: retrier{out: quiet(), timeout: time.Second}}
+	source := func(yield func(records.Record, error) bool) {
+		for i, key := range []string{"a", kvstore.Group("g").Key("a") + "x", "b"} {
+			if !yield(records.Record{Line: i + 1, Key: key}, nil) {
+				return
+			}
+		}
+	}
+	require.Equal(t, exitRefused, exitCode(im.handleBatches(t.Context(), source, im.storeBatch)))
+	require.Equal(t, 2, im.imported)
+	require.Equal(t, 1, im.refused)
+}
+
 func TestRetriesLoseAndReorderNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kv := &flakyKV{inMemory(t, kvstore.LastWriterWins), 2}

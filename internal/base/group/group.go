@@ -66,6 +66,15 @@ func Split(key string) (group, name string, ok bool) {
 	return group, padded[:len(padded)-padding], true
 }
 
+// IsAltered reports whether key begins like the keys of a group but is none of them, as after appending to one.
+func IsAltered(key string) bool {
+	if _, _, ok := cutPrefix(key); !ok {
+		return false
+	}
+	_, _, ok := Split(key)
+	return !ok
+}
+
 // Prefix returns the prefix that all keys of the group share. No key of another group starts with it.
 func Prefix(group string) string { return string(appendPrefix(nil, group)) }
 
