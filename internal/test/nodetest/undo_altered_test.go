@@ -1,4 +1,6 @@
-package backup_test
+//go:build system || invariants
+
+package nodetest
 
 import (
 	"testing"
