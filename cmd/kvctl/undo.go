@@ -14,7 +14,10 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/cmd/kvctl/internal/records"
+	"example.com/kvstore/internal/settings"
 )
+
+const dryRunAdvice = "add --dry-run, which prints the command with absolute times"
 
 func undoCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
@@ -27,20 +30,20 @@ are deleted, while the cluster serves. That includes counters, sets and maps.
 Keys that have changed since are listed and skipped. The users' own writes in the
 period are reverted too, including logouts and deletion requests.
 
-Repeat an undo only with the fixed times that it prints. A time such as 15m means
-a later period in each run, so a second run could revert the first.`,
+A relative time such as 15m needs --dry-run, which prints the command with
+absolute times. That command is safe to repeat.`,
 		Example: `  kvctl undo --from $ARCHIVE --since $DEPLOYED --until $STOPPED --prefix cart/ --dry-run
   kvctl undo --from $ARCHIVE --since $DEPLOYED --until $STOPPED --group-prefix sessions/`,
 	}
 	var (
 		access       archiveFlags
-		since, until time.Time
+		since, until periodBound
 	)
 	f := cmd.Flags()
 	from := f.String("from", "", "the `URL` of the cluster's archive: "+urlForms)
-	f.Var(newFlagWithParser(&since, "time", parseTimeOrAge), "since",
-		"when the bad writes began, such as 2026-01-02T09:00:00Z, or how long ago")
-	f.Var(newFlagWithParser(&until, "time", parseTimeOrAge), "until", "when they ended; 0s is now")
+	f.Var(newFlagWithParser(&since, "time", parsePeriodBound), "since",
+		"when the bad writes began, such as 2026-01-02T09:00:00Z, or with --dry-run how long ago")
+	f.Var(newFlagWithParser(&until, "time", parsePeriodBound), "until", "when they ended; with --dry-run, 0s is now")
 	selected := addSelectionFlags(cmd)
 	renewed := f.Bool("include-renewed", false, "also delete keys that only got a later expiry, if the earlier one has passed")
 	dry := f.Bool("dry-run", false, "only list what it would do")
@@ -51,14 +54,17 @@ a later period in each run, so a second run could revert the first.`,
 			return err
 		case selected.prefix == "" && selected.groupPrefix.Group == "" && !selected.group.given:
 			return usagef("name the keys with --prefix, --group or --group-prefix, so that locks and other data stay as they are")
-		case since.IsZero() || until.IsZero():
-			return usagef("give both --since and --until, each as a time or as how long ago; 0s is now")
+		case since.at.IsZero() || until.at.IsZero():
+			return usagef("give both --since and --until, each as a time or, with --dry-run, as how long ago; 0s is now")
+		case !*dry && (since.isRelative || until.isRelative):
+			return usagef("a relative time means a later period in each run, so a second run could revert the first; " + dryRunAdvice)
+		case !*dry && until.at.After(time.Now()):
+			return usagef("--until is in the future, so a second run could revert the first; " + dryRunAdvice)
 		}
-		if now := time.Now(); until.After(now) {
-			until = now
+		if now := time.Now(); until.at.After(now) {
+			until.at = now
 		}
-		period := map[string]string{"since": since.UTC().Format(time.RFC3339Nano), "until": until.UTC().Format(time.RFC3339Nano)}
-		// A run that is killed prints no summary, so the times come first as well.
+		period := map[string]string{"since": since.at.UTC().Format(time.RFC3339Nano), "until": until.at.UTC().Format(time.RFC3339Nano)}
 		out.notef("the period is from %s to %s", period["since"], period["until"])
 		defer func() {
 			if *dry && err == nil {
@@ -84,7 +90,7 @@ a later period in each run, so a second run could revert the first.`,
 		if selected.group.given {
 			keys.Group = &selected.group.Group
 		}
-		done, err := undo(ctx, r.Client, since, until, keys)
+		done, err := undo(ctx, r.Client, since.at, until.at, keys)
 		if err != nil && done == nil {
 			return err
 		}
@@ -94,6 +100,19 @@ a later period in each run, so a second run could revert the first.`,
 		done = dropUnselectedGroups(out, selected, done)
 		return cmp.Or(err, printUndoResults(out, selected.group, done, *dry))
 	})
+}
+
+// A periodBound is the value of --since or --until.
+type periodBound struct {
+	at time.Time
+	// isRelative is set if the time was given as how long ago.
+	isRelative bool
+}
+
+func parsePeriodBound(s string) (periodBound, error) {
+	at, err := parseTimeOrAge(s)
+	_, notDuration := settings.ParseDuration(s)
+	return periodBound{at: at, isRelative: notDuration == nil}, err
 }
 
 // dropUnselectedGroups removes the keys of the groups that a prefix has left out, and warns about them.
