@@ -103,7 +103,6 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 	s.Limits = limits
 	var found rediscopy.Findings
 	err = im.handleBatches(ctx, source.Records(ctx, s.ReadOptions, &found), handle)
-	printNotes(im.out, found.Notes)
 	if found.Large.Count > 0 {
 		im.out.notef("warning: %d sets or hashes have over %d elements, such as %s; kvstore reads and writes each as a whole, "+
 			"so large ones are slow", found.Large.Count, rediscopy.LargeElements, strings.Join(quoteExampleKeys(found.Large.Examples), ", "))

@@ -157,8 +157,34 @@ func TestRedisHashesWithExpiringFields(t *testing.T) {
 	require.Contains(t, runTransfer(t, db, exitDamaged, "import", url, "--verify"), `expiry; for example "logins"`)
 
 	redisDo(t, from, "acl", "setuser", "default", "-hpttl")
-	require.Contains(t, runTransfer(t, db, 0, "import", url), "warning: 2 hashes have fields with their own expiry")
-	require.Contains(t, runTransfer(t, db, 0, "import", url, "--prefix", "cart"), "not checked: whether fields")
+	for _, rule := range []string{"+info", "-info"} {
+		redisDo(t, from, "acl", "setuser", "default", rule)
+		require.Contains(t, runTransfer(t, db, exitRefused, "import", url), "3 refused: the server forbids HPTTL")
+		require.Contains(t, runTransfer(t, db, exitDamaged, "import", url, "--verify"), "3 not compared")
+		runTransfer(t, db, 0, "import", url, "--drop-field-expiry")
+		require.Contains(t, runTransfer(t, db, 0, "export", url, "--verify"), "not checked: whether fields")
+	}
+}
+
+func TestRedisWithRenamedHPTTL(t *testing.T) {
+	t.Parallel()
+	from := startValkey(t, "--rename-command", "hpttl", "hidden")
+	db := listeningNode(t, kvstore.LastWriterWins)
+	redisDo(t, from, "hset", "logins", "a", 1)
+	runTransfer(t, db, 0, "import", redisURL(from))
+	redisDo(t, from, "hexpire", "logins", 3600, "fields", 1, "a")
+	require.Contains(t, runTransfer(t, db, exitRefused, "import", redisURL(from)), "forbids HPTTL")
+}
+
+func TestHashesOfAnotherClusterAreImported(t *testing.T) {
+	t.Parallel()
+	server, err := resp.Listen(anyPort, listeningNode(t, kvstore.LastWriterWins), nil)
+	require.NoError(t, err)
+	defer server.Close()
+	from := redis.NewClient(&redis.Options{Addr: server.Addr(), ReadTimeout: patience})
+	defer from.Close()
+	redisDo(t, from, "hset", "cart", "a", 1)
+	require.Contains(t, runTransfer(t, listeningNode(t, kvstore.LastWriterWins), 0, "import", redisURL(from)), "1 imported")
 }
 
 func TestRedisVerify(t *testing.T) {

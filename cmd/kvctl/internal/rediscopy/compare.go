@@ -3,6 +3,7 @@ package rediscopy
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -60,7 +61,10 @@ type CompareOptions struct {
 // A Comparison is the result of Compare.
 type Comparison struct {
 	Findings
-	Equal int
+	Notes []string
+	// WasWritten is set if Redis is known to have been written during the comparison.
+	WasWritten bool
+	Equal      int
 	// LeftOut counts the keys of locks and groups that are not part of the copy.
 	LeftOut     int
 	Differences [NotCompared + 1]Tally
@@ -109,13 +113,20 @@ func (c *Client) Compare(ctx context.Context, o CompareOptions) (*Comparison, er
 		defer database.Close()
 	}
 	p.reader = c.newReader(ctx, o.ReadOptions, &p.result.Findings, p.compareResults)
+	if o.IsExport && p.reader.hashes == refuseHashes {
+		// An export replaces each hash by one whose fields do not expire, so no expiry can have been lost.
+		p.reader.hashes = acceptHashes
+		p.result.Notes = append(p.result.Notes, notChecked("whether fields of hashes have their own expiry", errors.New("the server forbids HPTTL")))
+	}
 	if err := p.compareItems(ctx); err != nil {
 		return nil, err
 	}
 	if err := p.findKeysOnlyInRedis(ctx); err != nil {
 		return nil, err
 	}
-	p.result.Notes = append(p.result.Notes, describeWritesBetween(writesBefore, c.countWrites(ctx))...)
+	notes, wasWritten := describeWritesBetween(writesBefore, c.countWrites(ctx))
+	p.result.Notes = append(p.result.Notes, notes...)
+	p.result.WasWritten = wasWritten
 	_, err := c.CheckReplica(ctx)
 	return &p.result, err
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/redis/go-redis/v9"
 
@@ -14,28 +15,42 @@ import (
 
 // This file finds the hashes whose fields have their own expiries, which kvstore cannot keep.
 
-var errFieldsExpire = errors.New("the hash has fields with their own expiry, which would last as long as the hash; " +
-	"--drop-field-expiry accepts that")
+var (
+	errFieldsExpire = errors.New("the hash has fields with their own expiry, which would last as long as the hash; " +
+		"--drop-field-expiry accepts that")
+	errFieldsUnchecked = errors.New("the server forbids HPTTL, so fields with their own expiry could last as long as the hash; " +
+		"allow that command, or accept this with --drop-field-expiry")
+)
 
-// shouldCheckFields reports whether to ask each hash for expiring fields. It adds a note to found if they may go
-// unnoticed.
-func (c *Client) shouldCheckFields(ctx context.Context, o ReadOptions, found *Findings) bool {
+// A hashPolicy says what a reader does about the fields of hashes that may expire.
+type hashPolicy int
+
+const (
+	acceptHashes hashPolicy = iota
+	checkHashes
+	// refuseHashes applies if fields may expire, and the server does not say which.
+	refuseHashes
+)
+
+func (c *Client) chooseHashPolicy(ctx context.Context, o ReadOptions) hashPolicy {
 	hashes, isKnown := c.countHashesWithExpiringFields(ctx)
 	if o.DropFieldExpiry || (isKnown && hashes == 0) {
-		return false
+		return acceptHashes
 	}
 	// Any key shows whether the server has the command, and allows it.
 	err := c.redis.Do(ctx, "hpttl", o.Prefix+"kvctl", "fields", 1, "kvctl").Err()
 	switch {
-	case !isErrorReply(err), isKeyDenied(err), redis.HasErrorPrefix(err, "WRONGTYPE"):
-		return true
-	case hashes > 0 && o.Prefix == "":
-		found.Notes = append(found.Notes, fmt.Sprintf("warning: %d hashes have fields with their own expiry, which in kvstore last "+
-			"as long as their hash; the server forbids HPTTL, which finds them", hashes))
-	case hashes > 0 || !redis.HasErrorPrefix(err, "unknown command"):
-		found.Notes = append(found.Notes, notChecked("whether fields of hashes have their own expiry, which kvstore does not keep", c.explain(err)))
+	case !isErrorReply(err), isKeyDenied(err):
+		return checkHashes
+	case hashes == 0 && (redis.HasErrorPrefix(err, "unknown command") || redis.HasErrorPrefix(err, "HPTTL is not supported")):
+		// The server is an older Redis or kvstore, which have no field expiry. A server that counts such hashes has
+		// only renamed the command.
+		return acceptHashes
+	case redis.IsPermissionError(err), strings.HasPrefix(err.Error(), "ERR "):
+		return refuseHashes
 	}
-	return false
+	// The error concerns this key or this moment, as WRONGTYPE and LOADING do.
+	return checkHashes
 }
 
 func (c *Client) countHashesWithExpiringFields(ctx context.Context) (hashes int, isKnown bool) {

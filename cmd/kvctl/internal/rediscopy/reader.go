@@ -43,8 +43,7 @@ type reader struct {
 	now    func() time.Time
 	emit   func([]result)
 	found  *Findings
-	// checksFields is set if the reader asks each hash whether its fields expire.
-	checksFields bool
+	hashes hashPolicy
 	// uncheckedHashes holds the hashes that wait for checkFieldExpiries.
 	uncheckedHashes []uncheckedHash
 
@@ -64,8 +63,7 @@ type key struct {
 }
 
 func (c *Client) newReader(ctx context.Context, o ReadOptions, found *Findings, emit func([]result)) *reader {
-	checksFields := c.shouldCheckFields(ctx, o, found)
-	return &reader{redis: c.redis, limits: o.Limits, now: c.Now, emit: emit, found: found, checksFields: checksFields}
+	return &reader{redis: c.redis, limits: o.Limits, now: c.Now, emit: emit, found: found, hashes: c.chooseHashPolicy(ctx, o)}
 }
 
 func (r *reader) readKeys(ctx context.Context, names []string) error {
@@ -255,7 +253,9 @@ func (r *reader) appendResultFromReplies(ctx context.Context, k key, read *keyRe
 		r.refuse(k, reason)
 	case len(record.Value) > r.limits.ValueBytes:
 		r.refuse(k, records.ErrValueTooLarge)
-	case k.kind == "hash" && r.checksFields:
+	case k.kind == "hash" && r.hashes == refuseHashes:
+		r.refuse(k, errFieldsUnchecked)
+	case k.kind == "hash" && r.hashes == checkHashes:
 		r.uncheckedHashes = append(r.uncheckedHashes, uncheckedHash{k, record, elements, read.ttl.Val()})
 	default:
 		r.accept(k, record)

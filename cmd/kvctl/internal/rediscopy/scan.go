@@ -36,7 +36,6 @@ type ReadOptions struct {
 type Findings struct {
 	// Large counts the sets and hashes with more than LargeElements elements.
 	Large Tally
-	Notes []string
 }
 
 // Limits holds the sizes beyond which a key is refused.

@@ -48,11 +48,10 @@ func (c *Client) countWrites(ctx context.Context) writeCounts {
 }
 
 // describeWritesBetween returns a note if the server was written between two counts, or may have been.
-func describeWritesBetween(before, after writeCounts) []string {
+func describeWritesBetween(before, after writeCounts) (notes []string, wasWritten bool) {
 	const (
 		subject = "whether Redis was written during the comparison"
-		warning = "warning: Redis was written during the comparison (%s), so keys that were equal may differ now; " +
-			"unless those writes went to other keys or databases, stop the writer, copy again and compare again"
+		warning = "warning: Redis was written during the comparison (%s), so keys that were equal may differ now"
 	)
 	var commands []string
 	wasReset := false
@@ -71,15 +70,15 @@ func describeWritesBetween(before, after writeCounts) []string {
 	}
 	switch {
 	case commands != nil:
-		return []string{fmt.Sprintf(warning, strings.Join(commands, ", "))}
+		return []string{fmt.Sprintf(warning, strings.Join(commands, ", "))}, true
 	case changes > 0:
-		return []string{fmt.Sprintf(warning, fmt.Sprintf("changes: %d", changes))}
+		return []string{fmt.Sprintf(warning, fmt.Sprintf("changes: %d", changes))}, true
 	case before.callsErr != nil:
-		return []string{notChecked(subject, before.callsErr)}
+		return []string{notChecked(subject, before.callsErr)}, false
 	case after.callsErr != nil:
-		return []string{notChecked(subject, after.callsErr)}
+		return []string{notChecked(subject, after.callsErr)}, false
 	case wasReset:
-		return []string{notChecked(subject, errStatisticsReset)}
+		return []string{notChecked(subject, errStatisticsReset)}, false
 	}
-	return nil
+	return nil, false
 }
