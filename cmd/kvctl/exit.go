@@ -43,7 +43,7 @@ var exitCodes = []struct {
 	{exitDisk, []error{kvstore.ErrNoSpace, kvstore.ErrReadOnly}},
 	{exitConflict, []error{kvstore.ErrConflict, kvstore.ErrTooManySiblings, kvstore.ErrWrongType, kvstore.ErrOverflow, kvstore.ErrAborted}},
 	{exitInvalid, []error{kvstore.ErrInvalid, kvstore.ErrKeyTooLarge, kvstore.ErrValueTooLarge, lsm.ErrInvalid, records.ErrNoExpiryField,
-		records.ErrDoubtfulExpiry}},
+		records.ErrDoubtfulExpiry, records.ErrOtherStore, records.ErrWrongCharset}},
 	{exitNotFound, []error{kvstore.ErrNotFound}},
 	{exitRetry, []error{kvstore.ErrUnavailable, kvstore.ErrOverloaded, kvstore.ErrNotReady, kvstore.ErrClockSkew, kvstore.ErrClosed,
 		kvstore.ErrTimeout, kvstore.ErrPartial, rediscopy.ErrUnavailable}},

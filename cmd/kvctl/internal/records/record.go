@@ -128,7 +128,8 @@ func (f rawFields) decodeField(name string) (string, error) {
 		return "", errors.New("there is no value; " +
 			"if it has another name, give that as --value-field, or --value-field . for a whole JSON object")
 	case !f.has(name):
-		return "", fmt.Errorf("there is no %s; if it has another name, give that as --%[1]s-field", name)
+		return "", fmt.Errorf("there is no %s; if it has another name, give that as --%[1]s-field, "+
+			"and if it is nested, convert the file with jq", name)
 	case text != "" && coded != "":
 		return "", fmt.Errorf("both %s and %[1]s_base64 are given", name)
 	case coded != "":
