@@ -95,7 +95,7 @@ func configuredEndpoints(settings aws.Config, service string) (forService, forAl
 // system's certificates stay trusted, because the bundle may be meant only for the token service.
 func trustCABundle(t *http.Transport, loaded aws.Config) {
 	name := cmp.Or(os.Getenv("AWS_CA_BUNDLE"), configSource[config.SharedConfig](loaded).CustomCABundle)
-	if name == "" || t.TLSClientConfig == nil {
+	if name == "" {
 		return
 	}
 	bundle, err := settings.ReadPEMFile(name)
@@ -103,12 +103,16 @@ func trustCABundle(t *http.Transport, loaded aws.Config) {
 		// Ignore the error here, because loadSettings reports it.
 		return
 	}
+	// Warn even if this transport has no TLS, because the token service uses the bundle too.
+	if warning := settings.IgnoredCertificatesWarning(name, bundle); warning != "" {
+		slog.Warn("s3: " + warning)
+	}
+	if t.TLSClientConfig == nil {
+		return
+	}
 	// Ignore the error, because a container image may have no system certificates.
 	system, _ := x509.SystemCertPool()
 	roots := cmp.Or(t.TLSClientConfig.RootCAs, system, x509.NewCertPool())
 	roots.AppendCertsFromPEM(bundle)
-	if warning := settings.IgnoredCertificatesWarning(name, bundle); warning != "" {
-		slog.Warn("s3: " + warning)
-	}
 	t.TLSClientConfig.RootCAs = roots
 }

@@ -36,6 +36,7 @@ func TestIgnoredBlockOfCAFileIsAWarning(t *testing.T) {
 	first, key := newKeyPair(t)
 	second, _ := newKeyPair(t)
 	lines := strings.SplitAfter(second, "\n")
+	block, _ := pem.Decode([]byte(second))
 	for name, test := range map[string]struct{ rest, want string }{
 		"sound":         {second, ""},
 		"with a key":    {key, ""},
@@ -49,6 +50,14 @@ func TestIgnoredBlockOfCAFileIsAWarning(t *testing.T) {
 		"cut, and more": {second[:100] + "\n" + first, "1 of 3"},
 		"line missing":  {lines[0] + strings.Join(lines[2:], ""), "1 of 2"},
 		"joined":        {strings.TrimSpace(second) + second, "2 of 3"},
+		"DER":           {string(block.Bytes), "1 of 2"},
+		"long dashes":   {strings.ReplaceAll(second, "-----", "—–"), "1 of 2"},
+		"no dashes":     {strings.ReplaceAll(second, "-----", ""), "1 of 2"},
+		"hard spaces":   {strings.ReplaceAll(second, " ", "\u00a0"), "1 of 2"},
+		"bare base64":   {strings.Join(lines[1:len(lines)-2], ""), "1 of 2"},
+		"UTF-16":        {inUTF16(t, "\ufeff"+second)[0], "1 of 2"},
+		"request":       {strings.ReplaceAll(second, "CERTIFICATE", "CERTIFICATE REQUEST"), ""},
+		"Latin-1 text":  {"subject=M\xfcller\n" + second + "\x00", ""},
 		"other type":    {strings.ReplaceAll(second, "CERTIFICATE", "TRUSTED CERTIFICATE"), "1 of 2"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -73,6 +82,14 @@ func TestIgnoredBlockOfCAFileIsAWarning(t *testing.T) {
 			require.NoError(t, os.WriteFile(file, []byte(first+second), 0o600))
 			require.Empty(t, warnings.All())
 		})
+	}
+}
+
+func TestTextAppendedToUTF16IsAWarning(t *testing.T) {
+	cert, _ := newKeyPair(t)
+	for _, file := range inUTF16(t, "\ufeff"+cert) {
+		require.Empty(t, IgnoredCertificatesWarning("ca.crt", ToUTF8([]byte(file))))
+		require.Contains(t, IgnoredCertificatesWarning("ca.crt", ToUTF8([]byte(file+cert))), "ca.crt")
 	}
 }
 
