@@ -2,8 +2,6 @@ package kvstore
 
 import (
 	"cmp"
-	"crypto/hmac"
-	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
 
@@ -92,7 +90,7 @@ func (o *Options) archiveKeyDigests() []string {
 func (o *Options) secretDigests(secrets ...[]byte) (all []string) {
 	for _, s := range secrets {
 		if len(s) > 0 {
-			mac := hmac.New(sha256.New, []byte(secret.Bare(string(o.ClusterKey))))
+			mac := secret.NewMAC([]byte(secret.Bare(string(o.ClusterKey))))
 			mac.Write([]byte("kvstore setting " + secret.Bare(string(s))))
 			all = append(all, hex.EncodeToString(mac.Sum(nil)[:8]))
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/fips140"
 	"errors"
 	"fmt"
 	"os"
@@ -27,6 +28,9 @@ func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*cre
 	secret := variable("AWS_SECRET_ACCESS_KEY")
 	switch token := tokenFile(os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE")); {
 	case id != "" && secret != "":
+		if err := checkSigningKey(secret); err != nil {
+			return nil, invalidf("AWS_SECRET_ACCESS_KEY: %v", err)
+		}
 		return credentials.NewStaticV4(id, secret, variable("AWS_SESSION_TOKEN")), nil
 	case id != "" || secret != "":
 		return nil, invalidf("the bucket needs both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither")
@@ -97,7 +101,7 @@ func (f awsConfigFiles) findCredentialsProvider(configureSTS func(*sts.Options))
 		// The SDK also calls the next two callbacks before it has created an STS client, so o.Client may be nil.
 		config.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) {
 			if client, ok := o.Client.(*sts.Client); ok {
-				o.Client = sts.New(client.Options(), configureSTS, useProcess)
+				o.Client = sts.New(client.Options(), configureSTS, useProcess, checkSTSSigningKey)
 			}
 		}),
 		config.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) {
@@ -127,7 +131,10 @@ type lenientFileProvider struct {
 
 func (f lenientFileProvider) Retrieve(ctx context.Context) (aws.Credentials, error) {
 	reader := credentials.FileAWSCredentials{Filename: f.name}
-	v, err := reader.RetrieveWithCredContext(&credentials.CredContext{Context: ctx})
+	var v credentials.Value
+	var err error
+	// minio-go names the cache file of a single sign-on by SHA-1.
+	fips140.WithoutEnforcement(func() { v, err = reader.RetrieveWithCredContext(&credentials.CredContext{Context: ctx}) })
 	if err != nil || v.AccessKeyID == "" || v.SecretAccessKey == "" {
 		if text, _ := os.ReadFile(f.name); isUTF16(text) {
 			return aws.Credentials{}, fmt.Errorf("%w; %s is in UTF-16, so save it as UTF-8", f.sdkErr, f.name)

@@ -104,6 +104,9 @@ func (r *credentialRenewer) renew(ctx context.Context) error {
 		// Without a key, minio-go would send unsigned requests.
 		return errors.New("there is no key")
 	}
+	if err := checkSigningKey(fresh.SecretAccessKey); err != nil {
+		return err
+	}
 	r.last = fresh
 	r.renewAt = time.Time{}
 	if fresh.CanExpire {

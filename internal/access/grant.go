@@ -139,6 +139,8 @@ func (p *grantIndex) addTokens(tokens []string, r *rights, reservedSecrets []str
 		switch holder := p.byToken.find(&d); {
 		case token == "" || len(token) > maxTokenBytes || !isPrintableLine(token):
 			fault.Why = fmt.Sprintf("a token is one line of 1 to %d bytes, in printable characters", maxTokenBytes)
+		case secret.TooShortForFIPS(token):
+			fault.Why = fmt.Sprintf("under GODEBUG=fips140=only, a token has at least %d bytes", secret.MinFIPSBytes)
 		case holder == r:
 			continue
 		case holder != nil:

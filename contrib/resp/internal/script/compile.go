@@ -2,6 +2,7 @@ package script
 
 import (
 	"bytes"
+	"crypto/fips140"
 	"crypto/sha1"
 	"fmt"
 	"slices"
@@ -105,7 +106,12 @@ type compiler struct {
 	level    int
 }
 
-func shaOf(source []byte) string { return fmt.Sprintf("%x", sha1.Sum(source)) }
+func shaOf(source []byte) string {
+	var sum [sha1.Size]byte
+	// The Redis protocol prescribes SHA-1, as a name and not as a protection.
+	fips140.WithoutEnforcement(func() { sum = sha1.Sum(source) })
+	return fmt.Sprintf("%x", sum)
+}
 
 // CheckSupported returns an Error for a script that Redis may accept but this package does not support.
 func CheckSupported(source []byte) error {
