@@ -21,9 +21,9 @@ import (
 // include this node's, Expect defaults to their number.
 //
 // FromEnv returns ErrInvalid, naming each variable that it cannot use. That includes KVSTORE_CONFIG and
-// KVSTORE_GRANTS, whose files only kvctl reads, and a directory that begins with ~, unless it already holds data. For
-// an archive in S3, first open KVSTORE_ARCHIVE and KVSTORE_RESTORE_FROM with contrib/s3, and set Archive.Bucket and
-// RestoreFrom.Bucket.
+// KVSTORE_GRANTS, whose files only kvctl reads, a secret that is only a placeholder such as ${NAME}, and a directory
+// with a leading ~, a variable, quotes or surrounding white space, unless it already holds data. For an archive in S3,
+// first open KVSTORE_ARCHIVE and KVSTORE_RESTORE_FROM with contrib/s3, and set Archive.Bucket and RestoreFrom.Bucket.
 //
 // These cases cause only a warning in the log and in Status.Advice:
 //   - A variable that begins with KVSTORE_ is unknown, or is read only by kvctl.
@@ -62,7 +62,7 @@ func (o *Options) directoryParser(flag string) func(string) (string, error) {
 		if fsys == nil {
 			fsys = vfs.OS
 		}
-		return dir, settings.CheckTilde(fsys, flag, dir)
+		return dir, settings.CheckDirectory(fsys, flag, dir)
 	}
 }
 
@@ -109,14 +109,14 @@ func (o *Options) fillSecretsFromEnv() error {
 	return err
 }
 
-// fillSecretFromEnv is like settings.FillSecretFromEnv, but also notes a secret that is not saved as UTF-8.
+// fillSecretFromEnv is like settings.FillSecretFromEnv, but also notes a secret that is a placeholder or is not UTF-8.
 func (o *Options) fillSecretFromEnv(field *string, name string) error {
 	wasEmpty := *field == ""
 	err := settings.FillSecretFromEnv(field, name)
 	if settings.Getenv(name) == "" {
 		name += "_FILE"
 	}
-	if warning := settings.SecretEncodingWarning(settings.VariablePrefix+name, *field); warning != "" && wasEmpty {
+	if warning := settings.SecretFileWarning(settings.VariablePrefix+name, *field); warning != "" && wasEmpty {
 		o.envWarnings = append(o.envWarnings, warning)
 		o.secretEncodingWarnings = append(o.secretEncodingWarnings, warning)
 	}
@@ -139,12 +139,12 @@ func (o *Options) fillArchiveFromEnv() error {
 		if a.Bucket != nil && url == settings.Getenv("ARCHIVE") {
 			return a.Bucket, nil
 		}
-		return openBucketURL(url, "RestoreFrom")
+		return openBucketURL(url, "RestoreFrom", "restore-from")
 	}
 	err := errors.Join(
 		o.fillSecretFromEnv(&key, "ARCHIVE_KEY"),
 		o.fillSecretFromEnv(&second, "SECOND_ARCHIVE_KEY"),
-		settings.FillFromEnv(&a.Bucket, "ARCHIVE", func(url string) (Bucket, error) { return openBucketURL(url, "Archive") }),
+		settings.FillFromEnv(&a.Bucket, "ARCHIVE", func(url string) (Bucket, error) { return openBucketURL(url, "Archive", "archive") }),
 		settings.FillFromEnv(&a.Unencrypted, "ARCHIVE_UNENCRYPTED", settings.ParseBool),
 		settings.FillFromEnv(&a.Keep, "ARCHIVE_KEEP", settings.ParseDuration),
 		settings.FillFromEnv(&a.Every, "ARCHIVE_EVERY", settings.ParseDuration),
@@ -185,8 +185,8 @@ func (o *Options) ignoredEnvVarWarnings() []string {
 	return append(slices.Clip(o.envWarnings), o.missingArchiveWarning)
 }
 
-// openBucketURL returns the DirBucket for a URL. The option's name is used only in error messages.
-func openBucketURL(url, option string) (Bucket, error) {
+// openBucketURL returns the DirBucket for a URL, which is the value of the named option and flag.
+func openBucketURL(url, option, flag string) (Bucket, error) {
 	if strings.HasPrefix(url, "s3://") {
 		return nil, fmt.Errorf("FromEnv needs the program to open this bucket itself: first set the Bucket of Options.%s by s3.Open of contrib/s3",
 			option)
@@ -194,6 +194,9 @@ func openBucketURL(url, option string) (Bucket, error) {
 	dir, err := settings.ParseDirectoryURL(url)
 	if err != nil {
 		return nil, fmt.Errorf("%w, or a bucket as s3://BUCKET/PREFIX", err)
+	}
+	if err := settings.CheckDirectory(vfs.OS, flag, url); err != nil {
+		return nil, err
 	}
 	return DirBucket(dir), nil
 }

@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/internal/settings"
 )
 
-// A secretChecker warns about the secrets of a command that are text in UTF-16.
+// A secretChecker warns about the secrets of a command that are text in UTF-16, or placeholders in a file.
 type secretChecker struct {
 	warn     func(warning string) // may be nil
 	warnings []string
@@ -37,6 +37,10 @@ func (c *secretChecker) watch(cmd *cobra.Command) {
 
 func (c *secretChecker) check(flag, secret string) {
 	warning := settings.SecretEncodingWarning(flag, secret)
+	if strings.HasSuffix(flag, "-file") {
+		// The other form refuses a placeholder, so it needs no such warning.
+		warning = settings.SecretFileWarning(flag, secret)
+	}
 	if warning == "" {
 		return
 	}

@@ -80,3 +80,38 @@ func TestArchiveKeyInUTF16(t *testing.T) {
 	require.Regexp(t, "this key's text in UTF-16; .* CRLF", runKvctlWithEnv(t, exitCannotOpen, nil, "check", url, "--archive-key", secretText))
 	require.NotContains(t, runKvctlWithEnv(t, exitCannotOpen, nil, "check", url, "--archive-key", secretText+"0"), "UTF-16")
 }
+
+func TestEverySecretOfANodeRefusesAPlaceholder(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "secret")
+	require.NoError(t, os.WriteFile(file, []byte("$(SECRET)\n"), 0o600))
+	config := filepath.Join(t.TempDir(), "node.yaml")
+	for _, fileFlag := range settings.ServeFlags {
+		flag, isSecret := strings.CutSuffix(fileFlag, "-file")
+		if !isSecret {
+			continue
+		}
+		refusal := "only a placeholder.* --" + fileFlag
+		require.NoError(t, os.WriteFile(config, []byte(flag+": $(SECRET)"), 0o600))
+		require.Regexp(t, refusal, runKvctlWithEnv(t, exitInvalid, nil, "serve", "--config", config))
+		require.Regexp(t, refusal, runKvctlWithEnv(t, exitInvalid, nil, "serve", "--"+flag, "$(SECRET)"))
+		require.Regexp(t, refusal, runKvctlWithEnv(t, exitInvalid, []string{settings.EnvVarForFlag(flag) + "=$(SECRET)"}, "serve"))
+		// The node stops only at the missing --dir.
+		require.Regexp(t, "(?s)WARN[^\n]*--"+fileFlag+" holds only a placeholder.*with --dir",
+			runKvctlWithEnv(t, exitInvalid, nil, "serve", "--"+fileFlag, file))
+	}
+}
+
+func TestPlaceholderInUseWorksFromAFile(t *testing.T) {
+	t.Parallel()
+	db := openNodeWith(t, kvstore.Options{ClientToken: "${TOKEN}"})
+	require.Contains(t, runTransfer(t, db, exitInvalid, "get", "a", "--token", "${TOKEN}"), "--token-file")
+	file := filepath.Join(t.TempDir(), "secret")
+	require.NoError(t, os.WriteFile(file, []byte("${TOKEN}\n"), 0o600))
+	require.Contains(t, runTransfer(t, db, exitNotFound, "get", "a", "--token-file", file), "holds only a placeholder")
+}
+
+func TestGrantsRefuseAPlaceholder(t *testing.T) {
+	_, err := parseGrants([]byte("- name: shop\n  tokens:\n  - hush\n  - ${TOKEN}\n...\n"), nil)
+	require.ErrorContains(t, err, "line 4: tokens: the token is only a placeholder")
+}

@@ -18,8 +18,16 @@ import (
 // This file reads environment variables and config files, to fill in the flags that are missing from the command
 // line.
 
-// setFlagsFromEnv sets each unset flag from its environment variable, such as --node-id from KVSTORE_NODE_ID.
+// setFlagsFromEnv sets each unset flag from its environment variable, such as --node-id from KVSTORE_NODE_ID. It first
+// checks the flags of the command line, which no shell has seen if Kubernetes or systemd passes them.
 func setFlagsFromEnv(flags *pflag.FlagSet) (err error) {
+	flags.VisitAll(func(f *pflag.Flag) {
+		if f.Changed && err == nil {
+			if err = checkExpanded(flags, f, f.Value.String()); err != nil {
+				err = usagef("--%s: %v", f.Name, err)
+			}
+		}
+	})
 	flags.VisitAll(func(f *pflag.Flag) {
 		name := envVariableOf(f)
 		if value := os.Getenv(name); value != "" && err == nil {
@@ -112,7 +120,7 @@ func setFlagIfUnset(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
 	if name := strings.TrimSuffix(f.Name, "-file"); flags.Changed(name) || flags.Changed(name+"-file") {
 		return nil
 	}
-	if err := settings.CheckTilde(vfs.OS, f.Name, value); err != nil {
+	if err := checkExpanded(flags, f, value); err != nil {
 		return err
 	}
 	f.Changed = true
@@ -121,6 +129,14 @@ func setFlagIfUnset(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
 		return fmt.Errorf("%q is not %s", value, want)
 	}
 	return err
+}
+
+// checkExpanded returns an error if f is a secret or a directory, and value was meant to be expanded first.
+func checkExpanded(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
+	if file := flags.Lookup(f.Name + "-file"); file != nil {
+		return settings.CheckSecret(value, "--"+file.Name+" or "+envVariableOf(file))
+	}
+	return settings.CheckDirectory(vfs.OS, f.Name, value)
 }
 
 // flagTypeDescriptions describes the valid input for each flag type. It replaces parse errors such as

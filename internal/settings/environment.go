@@ -63,12 +63,13 @@ func DuplicateSecretWarnings() (warnings []string) {
 }
 
 // FillSecretFromEnv sets an empty field from the variable KVSTORE_<name>, or else from the file named by
-// KVSTORE_<name>_FILE.
+// KVSTORE_<name>_FILE. Only the file may hold a placeholder.
 func FillSecretFromEnv(field *string, name string) error {
 	if v := Getenv(name); v != "" && strings.TrimSpace(v) == "" {
 		return fmt.Errorf("KVSTORE_%s is only white space; give a secret, or leave it out", name)
 	}
-	return errors.Join(FillFromEnv(field, name, ParseString), FillFromEnv(field, name+"_FILE", ReadSecretFile))
+	parse := func(secret string) (string, error) { return secret, CheckSecret(secret, VariablePrefix+name+"_FILE") }
+	return errors.Join(FillFromEnv(field, name, parse), FillFromEnv(field, name+"_FILE", ReadSecretFile))
 }
 
 // ParseString is the parser for string settings. It returns s unchanged.
