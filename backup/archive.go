@@ -41,7 +41,7 @@ func Open(ctx context.Context, b kvstore.Bucket, keys [][]byte) (*Archive, error
 		_, err = c.ViewAt("", 0, 0)
 	}
 	if err != nil {
-		return nil, err
+		return nil, a.remote.WithListingOrder(err)
 	}
 	a.catalog.Store(c)
 	return a, nil
@@ -70,7 +70,8 @@ func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.PointInTime
 		return nil, err
 	}
 	a.catalog.Store(c)
-	return c.ViewAt(a.cluster, at, run.Now().UnixMilli())
+	v, err := c.ViewAt(a.cluster, at, run.Now().UnixMilli())
+	return v, a.remote.WithListingOrder(err)
 }
 
 // Contents describes an archive's size and the times that it can restore. Archive.Check returns it.

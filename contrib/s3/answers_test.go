@@ -29,6 +29,8 @@ import (
 type provider struct {
 	// adjust, if not nil, changes the headers of the answers to uploads and downloads, and the request.
 	adjust func(http.Header, *http.Request)
+	// list, if not nil, answers listings.
+	list func(w io.Writer, r *http.Request, objects map[string][]byte)
 
 	mu       sync.Mutex
 	objects  map[string][]byte
@@ -87,6 +89,8 @@ func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.Method == http.MethodDelete:
 		delete(p.objects, key)
 		w.WriteHeader(http.StatusNoContent)
+	case key == "" && p.list != nil:
+		p.list(w, r, p.objects)
 	case key == "":
 		p.listLocked(w, r.FormValue("prefix"), max(r.FormValue("start-after"), r.FormValue("continuation-token")))
 	case found:

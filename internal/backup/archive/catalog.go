@@ -135,12 +135,17 @@ func (r *BucketClient) listObjectsUpTo(ctx context.Context, name string) (*Catal
 		return nil, err
 	}
 	c := &Catalog{remote: r, listed: map[Name]bool{}, unfinished: map[string]Name{}, heads: map[Name]*Upload{}}
-	misnamed := ""
+	var misnamed, previous string
 	for _, text := range texts {
 		stem, rest, ours := strings.Cut(text, suffix)
 		switch n, ok := ParseName(stem + suffix); {
 		case ok && ours && rest == "":
 			c.listed[n] = true
+			// Only the archive's own names count, because some servers sort folders in their own way.
+			if text < previous {
+				r.listsUnsorted.Store(true)
+			}
+			previous = text
 		case ok && strings.HasSuffix(rest, unfinishedSuffix):
 			c.unfinished[text] = n
 		case ours:

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -23,7 +24,7 @@ func (r *BucketClient) verifyPages(ctx context.Context, u *Upload, firstPart int
 }
 
 // VerifyAllObjects reads every object, and returns the catalog and the number and total size of the objects. It returns an
-// error unless all objects are intact and the latest state can be restored.
+// error unless all objects are intact and listed in order, and the latest state can be restored.
 func (r *BucketClient) VerifyAllObjects(ctx context.Context, cluster string) (c *Catalog, objects int, bytes int64, err error) {
 	c, err = r.EmptyCatalog().Refresh(ctx)
 	if err != nil {
@@ -55,7 +56,7 @@ func (r *BucketClient) VerifyAllObjects(ctx context.Context, cluster string) (c 
 		}
 		c = refreshed
 	}
-	return c, objects, bytes, c.checkRestorable(cluster)
+	return c, objects, bytes, cmp.Or(r.CheckListingOrder(), c.checkRestorable(cluster))
 }
 
 func (c *Catalog) checkRestorable(cluster string) error {

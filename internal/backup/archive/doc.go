@@ -1,7 +1,7 @@
 // Package archive defines the archive format and implements every operation on an archive that does not need a
 // node.
 //
-//	Bucket, DirBucket        bucket requests and their retries    bucket.go, link.go, dir.go
+//	Bucket, DirBucket        bucket requests and their retries    bucket.go, link.go, dir.go, order.go
 //	Name, Upload             object names and headers             name.go, upload.go, origin.go
 //	Keys                     encryption and checksums             seal.go, utf16.go
 //	RecordBuffer, Writer     encoding and uploading records       record.go, writer.go

@@ -86,7 +86,7 @@ func callWithAdaptiveTimeout[T any](
 // probe determines the result.
 func (r *BucketClient) keepsAnsweringProbes(ctx context.Context, pause time.Duration) (bucketIsUp bool) {
 	for run.Pause(ctx, pause) == nil {
-		_, err := callWithTimeout(ctx, r, probeTimeout, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, "~") })
+		_, err := callWithTimeout(ctx, r, probeTimeout, func(ctx context.Context) (namePage, error) { return r.callList(ctx, "~") })
 		switch {
 		case err != errNoAnswer:
 			bucketIsUp = err == nil

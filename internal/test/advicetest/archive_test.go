@@ -117,7 +117,26 @@ func fork(w *world) {
 	w.start(0)
 }
 
+// An unsortedBucket lists each page backwards.
+type unsortedBucket struct{ kvstore.Bucket }
+
+func (b unsortedBucket) List(ctx context.Context, after string) ([]string, error) {
+	names, err := b.Bucket.List(ctx, after)
+	slices.Reverse(names)
+	return names, err
+}
+
 var archiveRows = []row{
+	{
+		name: "the bucket lists names out of order",
+		cause: func(w *world) {
+			w.archiveTo(unsortedBucket{w.bucket})
+			w.form(0, 1, 2)
+		},
+		says:   []string{"to a bucket that sorts them"},
+		remedy: func(w *world) { w.moveArchive(0, 1, 2) },
+		forAll: true,
+	},
 	{
 		name: "the archive is of a later version",
 		cause: func(w *world) {
