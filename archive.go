@@ -30,7 +30,7 @@ type Bucket interface {
 	Get(ctx context.Context, name string, offset int64, length int) ([]byte, error)
 	// List returns a page of the names that sort after the given name, in ascending order. The page may have any
 	// size, but is empty only at the end. If the bucket cannot be read, List must return an error, not an empty
-	// page.
+	// page. ArchiveStatus.Fault reports a Bucket whose names are out of order.
 	List(ctx context.Context, after string) ([]string, error)
 	// Delete removes an object, and succeeds if there is none.
 	Delete(ctx context.Context, name string) error
@@ -40,12 +40,15 @@ type Bucket interface {
 // parent exists and the node has never archived there.
 //
 // Prefer a path such as /mnt/volume/kv/archive, two levels below the mount point. If the volume is not mounted, the
-// parent is then missing, and a new node cannot archive to its local disk by mistake. The node still starts, and
-// warns in its log and status.
+// parent is then missing, and a new node cannot archive to its local disk by mistake. A member still starts, and
+// warns in its log and status. A new cluster waits for the volume.
 func DirBucket(dir string) Bucket { return &archive.DirBucket{FS: vfs.OS, Path: vfs.Abs(vfs.OS, dir)} }
 
 // An Archive configures continuous backup with point-in-time restore; see docs/backup.md. All nodes need the same
 // settings. Writes never wait for the archive.
+//
+// A new cluster forms only once it has listed the Bucket, which may show that a cluster exists already. [DB.Ready]
+// waits for that, even on a single node. An existing cluster starts without the Bucket.
 type Archive struct {
 	// Bucket stores the archive. Only this cluster, and clusters restored to replace it, may write there.
 	Bucket Bucket

@@ -20,7 +20,7 @@ func TestNoRestoreIsAdvisedOfAnArchiveThatLacksTheData(t *testing.T) {
 	for name, everArchived := range map[string]bool{"empty": false, "outdated": true} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
-				w.bucket.SetFaults(kvtest.BucketFaults{Away: !everArchived})
+				w.bucket.SetFaults(kvtest.BucketFaults{Full: !everArchived})
 				w.found(0, 1, 2)
 				if everArchived {
 					w.archived(5 * time.Second)

@@ -291,8 +291,7 @@ func TestWritesThatAFullBufferHasDroppedAreMadeUpFor(t *testing.T) {
 
 func TestTheLastUploadsMakeUpForABucketThatWasAwayFromTheStart(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
-		w.found(0, 1, 2)
+		w.foundWithoutUploads(0, 1, 2)
 		w.put("k", 30, 50_000)
 		w.purge()
 		w.bucket.SetFaults(kvtest.BucketFaults{})
@@ -312,8 +311,7 @@ func TestOwnersThatMakeTheirLastBasesSideBySideCoverTheEnd(t *testing.T) {
 				return data
 			}}}
 		}
-		w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
-		w.found(0, 1, 2)
+		w.foundWithoutUploads(0, 1, 2)
 		w.put("k", 100, 50_000)
 		written := w.now()
 		w.purge()

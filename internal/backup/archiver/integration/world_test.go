@@ -70,6 +70,13 @@ func (w *world) found(nodes ...int) {
 	w.Settle()
 }
 
+// foundWithoutUploads forms a cluster whose bucket answers just the listing that it needs for that, and then is away.
+func (w *world) foundWithoutUploads(nodes ...int) {
+	w.bucket.SetFaults(kvtest.BucketFaults{Full: true})
+	w.found(nodes...)
+	w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
+}
+
 func (w *world) db() *kvstore.DB { return w.Running()[0].DB() }
 
 // loseAll destroys all running machines. Nodes that start afterwards restore from the archive.
