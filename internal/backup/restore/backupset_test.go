@@ -83,12 +83,16 @@ func TestCheckMinorityOfOwners(t *testing.T) {
 			require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
 			require.ErrorContains(c.T, err, "64 of 64 partitions have only a minority")
 			require.Zero(c.T, set.AsOf)
-			_, err = s.try(kvstore.RestoreOptions{Strict: true}, from...)
-			require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
+			for _, o := range []kvstore.RestoreOptions{{}, {Strict: true}} {
+				_, err = s.try(o, from...)
+				require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
+				require.ErrorContains(c.T, err, "RestoreOptions.AllowPartial")
+			}
 		}
 		warnings := func(from ...string) string {
 			var log strings.Builder
-			_, err := s.try(kvstore.RestoreOptions{Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))}, from...)
+			logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+			_, err := s.try(kvstore.RestoreOptions{AllowPartial: true, Logger: logger}, from...)
 			require.NoError(c.T, err)
 			return log.String()
 		}
@@ -149,7 +153,7 @@ func TestCheckEmptiedNode(t *testing.T) {
 		require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
 		require.Equal(c.T, 64, set.Copies[0].Lacking)
 		require.Contains(c.T, set.Notes, emptied+" is missing data in 64 of its 64 partitions")
-		require.Equal(c.T, []string{"key"}, scannedKeys(c.T, s.restore(kvstore.Options{}, emptied, other)))
+		require.Equal(c.T, []string{"key"}, scannedKeys(c.T, s.restorePartial(emptied, other)))
 
 		set, err = s.check(former, other)
 		require.NoError(c.T, err)
@@ -290,7 +294,7 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 				c.Stop(i)
 				from = append(from, s.take(i))
 			}
-			require.ElementsMatch(c.T, kept, scannedKeys(c.T, s.restore(kvstore.Options{}, from...)))
+			require.ElementsMatch(c.T, kept, scannedKeys(c.T, s.restorePartial(from...)))
 		}
 	})
 }

@@ -79,6 +79,19 @@ func (s *shelf) try(o kvstore.RestoreOptions, from ...string) (*vfs.Mem, error) 
 func (s *shelf) restore(o kvstore.Options, from ...string) *kvstore.DB {
 	disk, err := s.try(kvstore.RestoreOptions{}, from...)
 	require.NoError(s.c.T, err)
+	return s.open(disk, o)
+}
+
+// restorePartial is like restore, for sources that are refused without AllowPartial.
+func (s *shelf) restorePartial(from ...string) *kvstore.DB {
+	_, err := s.try(kvstore.RestoreOptions{}, from...)
+	require.ErrorIs(s.c.T, err, kvstore.ErrDataLoss)
+	disk, err := s.try(kvstore.RestoreOptions{AllowPartial: true}, from...)
+	require.NoError(s.c.T, err)
+	return s.open(disk, kvstore.Options{})
+}
+
+func (s *shelf) open(disk *vfs.Mem, o kvstore.Options) *kvstore.DB {
 	o.FS, o.MemoryBytes = disk, 1<<20
 	db := launch.Open(s.c.T, "/new", &o)
 	launch.AwaitReady(s.c.T, db)
@@ -148,7 +161,7 @@ func TestRestorePurged(t *testing.T) {
 		c.Stop(1)
 		lossy := s.take(1)
 		require.NoError(c.T, probe.LoseKeyOnStoppedNode(lossy, &kvstore.Options{FS: s.disk}, "kept"))
-		require.Equal(c.T, []string{"kept"}, scannedKeys(c.T, s.restore(kvstore.Options{}, old, lossy)))
+		require.Equal(c.T, []string{"kept"}, scannedKeys(c.T, s.restorePartial(old, lossy)))
 		_, err := s.try(kvstore.RestoreOptions{}, lossy)
 		require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
 	})
@@ -172,7 +185,7 @@ func TestRestoreHintsAndParts(t *testing.T) {
 		_, err := c.Node(owners[0]).Put(ctx, "key", nil, kvstore.Sloppy)
 		require.NoError(c.T, err)
 		fallback := s.take(3 - owners[0] - owners[1])
-		require.Equal(c.T, []string{"key"}, scannedKeys(c.T, s.restore(kvstore.Options{}, fallback, s.take(owners[1]))))
+		require.Equal(c.T, []string{"key"}, scannedKeys(c.T, s.restorePartial(fallback, s.take(owners[1]))))
 
 		_, err = s.try(kvstore.RestoreOptions{}, early, fallback)
 		require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
@@ -184,6 +197,29 @@ func TestRestoreHintsAndParts(t *testing.T) {
 		launch.AwaitReady(c.T, db)
 		require.Equal(c.T, []string{"key"}, scannedKeys(c.T, db))
 	})
+}
+
+// No other backup could add anything to that of a one-node cluster, even if a crash has lost unsynced writes.
+func TestRestoreOfLoneNodeIsComplete(t *testing.T) {
+	for name, configure := range map[string]func(int, *kvstore.Options){
+		"default":   nil,
+		"sloppy":    func(_ int, o *kvstore.Options) { o.SloppyQuorum = true },
+		"lazy sync": func(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncNever },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withShelf(t, &kvtest.Options{Nodes: 1, Configure: configure}, func(c *kvtest.Cluster, s *shelf) {
+				sim.PutTestValue(c, 0, "key", 1)
+				sources := []string{s.take(0)}
+				c.Crash(0)
+				sources = append(sources, s.take(0))
+				c.Restart(0)
+				sources = append(sources, s.take(0))
+				for _, source := range sources {
+					require.Equal(c.T, []string{"key"}, scannedKeys(c.T, s.restore(kvstore.Options{}, source)))
+				}
+			})
+		})
+	}
 }
 
 func TestRestoreRefusals(t *testing.T) {
@@ -280,7 +316,7 @@ func TestRestoreBesideCluster(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, dbs[1].Backup(ctx, in("backup")))
 	require.ErrorIs(t, kvstore.Restore(in("test"), []string{in("n0")}, nil), kvstore.ErrLocked)
-	require.NoError(t, kvstore.Restore(in("test"), []string{in("backup")}, &kvstore.RestoreOptions{NodeID: "n1"}))
+	require.NoError(t, kvstore.Restore(in("test"), []string{in("backup")}, &kvstore.RestoreOptions{NodeID: "n1", AllowPartial: true}))
 	db := launch.Open(t, in("test"), &kvstore.Options{NodeID: "n1", Listen: "127.0.0.1:0", Seeds: []string{launch.FirstMemberAddr(t, dbs[0])}, GossipInterval: 5 * time.Millisecond})
 	launch.AwaitReady(t, db)
 	require.NotEqual(t, probe.Store(dbs[0]).Place().Cluster, probe.Store(db).Place().Cluster)

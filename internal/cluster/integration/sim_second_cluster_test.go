@@ -172,7 +172,7 @@ func TestSimNotClaimed(t *testing.T) {
 				if name == "restored" {
 					disk := c.Node(1).Disk().CrashSynced()
 					require.NoError(c.T, disk.Rename("/node", "/old"))
-					require.NoError(c.T, kvstore.Restore("/node", []string{"/old"}, &kvstore.RestoreOptions{FS: disk, NodeID: "n0"}))
+					require.NoError(c.T, kvstore.Restore("/node", []string{"/old"}, &kvstore.RestoreOptions{FS: disk, NodeID: "n0", AllowPartial: true}))
 					c.PutDisk(0, disk)
 				}
 				set[0], set[1] = options, seeded("n0:2")

@@ -166,7 +166,7 @@ func (w *world) checkCopy(dir string) error {
 	return err
 }
 
-// interruptRestore cuts the power of the machine 5 while it restores three copies.
+// interruptRestore cuts the power of the machine 5 while it restores the copies.
 func interruptRestore(w *world) {
 	collect(w)
 	var halfDone *vfs.Mem
@@ -177,7 +177,7 @@ func interruptRestore(w *world) {
 		}
 		return nil
 	})
-	w.NoError(kvstore.Restore("/node", []string{"/n0", "/n1", "/n2"}, &kvstore.RestoreOptions{FS: watched}))
+	w.NoError(kvstore.Restore("/node", []string{"/n0", "/n1", "/n2", "/n3", "/n4"}, &kvstore.RestoreOptions{FS: watched}))
 	w.PutDisk(5, halfDone)
 	w.doesNotOpen(5)
 }
@@ -232,7 +232,7 @@ var copyRows = []row{
 		cause: interruptRestore,
 		says:  []string{"has not finished; run"},
 		remedy: func(w *world) {
-			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2"))
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2", "/n3", "/n4"))
 			w.start(5)
 		},
 	},
@@ -254,16 +254,15 @@ var copyRows = []row{
 		name: "too few copies are restored, and the others are added",
 		cause: func(w *world) {
 			collect(w)
-			w.fails(w.restoreCopies(kvstore.RestoreOptions{}, "/n0"))
-			w.fails(w.restoreCopies(kvstore.RestoreOptions{Strict: true}, "/n0", "/n1", "/n2"))
+			w.fails(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2"))
 		},
-		says: []string{"to restore what there is", "or leave out --strict"},
+		says: []string{"--allow-partial to restore what there is"},
 		remedy: func(w *world) {
 			sources := []string{"/n0", "/n1", "/n2"}
 			for _, i := range w.named("there is no backup of %s;") {
 				sources = append(sources, fmt.Sprint("/n", i))
 			}
-			w.NoError(w.restoreCopies(kvstore.RestoreOptions{Strict: true}, sources...))
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, sources...))
 			w.start(5)
 		},
 	},
@@ -274,9 +273,9 @@ var copyRows = []row{
 			w.settings[5].RestoreFrom = &kvstore.RestoreFrom{Backups: []string{"/n0", "/n1", "/n2"}}
 			w.doesNotOpen(5)
 		},
-		says: []string{"make one directory of what there is"},
+		says: []string{"make one directory of what there is with 'kvctl restore --allow-partial'"},
 		remedy: func(w *world) {
-			w.NoError(kvstore.Restore("/joined", []string{"/n0", "/n1", "/n2"}, &kvstore.RestoreOptions{FS: w.Node(5).Disk()}))
+			w.NoError(kvstore.Restore("/joined", []string{"/n0", "/n1", "/n2"}, &kvstore.RestoreOptions{FS: w.Node(5).Disk(), AllowPartial: true}))
 			w.settings[5].RestoreFrom.Backups = []string{"/joined"}
 			w.start(5)
 		},
@@ -293,7 +292,7 @@ var copyRows = []row{
 		},
 		says: []string{"restore each cluster by itself"},
 		remedy: func(w *world) {
-			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2"))
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2", "/n3", "/n4"))
 			w.start(5)
 		},
 		forAll: true,

@@ -5,7 +5,6 @@ package advicetest
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"regexp"
 	"slices"
@@ -126,7 +125,7 @@ func (op *operator) step() {
 }
 
 var (
-	command     = regexp.MustCompile(`'kvctl (recover|remove|leave|change --remove|restore) ([^']+)'`)
+	command     = regexp.MustCompile(`'kvctl (recover|remove|leave|change --remove|restore --allow-partial) ([^']+)'`)
 	nodeID      = regexp.MustCompile(`\bn\d\b`)
 	startEmpty  = regexp.MustCompile(`to join again.*empty directory`)
 	startOthers = regexp.MustCompile(`start (those|the members|the other)`)
@@ -169,7 +168,7 @@ func (op *operator) command(n *kvtest.Node, name string, ids []string, referrals
 	case "change --remove":
 		for _, err = range n.DB().Change(ctx, kvstore.Change{Remove: ids}) {
 		}
-	case "restore":
+	case "restore --allow-partial":
 		op.restore()
 	}
 	op.T.Logf("%v: %s %v: %v", op.Now(), name, ids, err)
@@ -195,13 +194,7 @@ func (op *operator) restore() {
 		op.copyDir(n.Disk(), "/node", disk, "/"+n.ID())
 		op.PutDisk(n.Index, vfs.NewMem(1))
 	}
-	o := &kvstore.RestoreOptions{NodeID: nodes[0].ID(), FS: disk}
-	err := kvstore.Restore("/node", sources, o)
-	if o.AllowPartial = strings.Contains(fmt.Sprint(err), "--allow-partial"); o.AllowPartial {
-		op.T.Log(err)
-		err = kvstore.Restore("/node", sources, o)
-	}
-	require.NoError(op.T, err)
+	require.NoError(op.T, kvstore.Restore("/node", sources, &kvstore.RestoreOptions{NodeID: nodes[0].ID(), FS: disk, AllowPartial: true}))
 	op.acceptedLoss = true
 	op.PutDisk(nodes[0].Index, disk)
 	for _, n := range nodes {

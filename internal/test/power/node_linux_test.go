@@ -342,7 +342,8 @@ func (n *node) restore(ctx context.Context) error {
 	if err := os.RemoveAll(n.Scratch); err != nil {
 		return err
 	}
-	if err := kvstore.Restore(n.Scratch, []string{n.Restore.Dir}, nil); err != nil {
+	// Each member checks only its own backup.
+	if err := kvstore.Restore(n.Scratch, []string{n.Restore.Dir}, &kvstore.RestoreOptions{AllowPartial: n.Nodes > 1}); err != nil {
 		return err
 	}
 	db, err := kvstore.Open(n.Scratch, &kvstore.Options{MaxRequest: patience})
