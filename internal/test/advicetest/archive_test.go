@@ -201,8 +201,9 @@ var archiveRows = []row{
 	{
 		name: "the archive's volume is not there",
 		cause: func(w *world) {
-			w.archiveTo(kvstore.DirBucket(filepath.Join(w.T.TempDir(), "volume", "archive")))
 			w.form(0)
+			w.archiveTo(kvstore.DirBucket(filepath.Join(w.T.TempDir(), "volume", "archive")))
+			w.restart(0)
 		},
 		says: []string{"to begin a new archive there, create it"},
 		remedy: func(w *world) {
