@@ -2,6 +2,7 @@ package s3
 
 import (
 	"context"
+	"crypto/fips140"
 	"errors"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -18,6 +19,22 @@ func checkSigningKey(key string) error {
 		return errors.New("the secret access key is too short for GODEBUG=fips140=only; use one of at least 10 bytes")
 	}
 	return nil
+}
+
+// checkCallersClient returns an error if the client that was passed to New would panic under GODEBUG=fips140=only.
+func (b *Bucket) checkCallersClient() error {
+	if b.creds != nil || !fips140.Enforced() {
+		return nil
+	}
+	key, err := b.client.GetCreds()
+	switch {
+	case err != nil || key.SignerType.IsAnonymous():
+		// A request renews the credentials, or reports that it cannot.
+		return nil
+	case key.SignerType.IsV2():
+		return errors.New("GODEBUG=fips140=only forbids Signature Version 2; use version 4")
+	}
+	return checkSigningKey(key.SecretAccessKey)
 }
 
 // checkSTSSigningKey applies checkSigningKey to the credentials with which an STS client assumes a role.

@@ -20,6 +20,9 @@ const maxNamesPerPage = 1000
 // List returns a page of the object names that sort after the given name. It fails rather than skip names if the
 // server does not sort them.
 func (b *Bucket) List(ctx context.Context, after string) ([]string, error) {
+	if err := b.checkCallersClient(); err != nil {
+		return nil, b.handleRequestError(err)
+	}
 	names, err := b.list(ctx, after)
 	return names, b.handleRequestError(err)
 }
