@@ -133,7 +133,8 @@ func TestCloseAfterTheDirectoryWasDeleted(t *testing.T) {
 	})
 }
 
-// TestEmptyMountPoint checks that a tree keeps working in its own directory, warns once, and leaves the mount point empty.
+// TestEmptyMountPoint checks that a tree refuses writes, keeps compacting in its own directory, warns once, and leaves the
+// mount point empty.
 func TestEmptyMountPoint(t *testing.T) {
 	onRealDisk(t, func(t *testing.T) {
 		var log sharedLog
@@ -145,10 +146,10 @@ func TestEmptyMountPoint(t *testing.T) {
 		require.NoError(t, os.Rename("db", "volume"))
 		require.NoError(t, os.Mkdir("db", 0o700))
 		time.Sleep(3 * fileCheckInterval)
-		c = c.plus(fill(t, tree, 10, 10))
+		require.ErrorIs(t, tree.Put(key(0), nil), ErrReadOnly)
 		require.NoError(t, tree.Compact(t.Context()))
 		require.Equal(t, 1, strings.Count(log.String(), "was moved or unmounted"))
-		require.NoError(t, tree.Close())
+		require.ErrorIs(t, tree.Close(), errDirMoved)
 		require.NoError(t, os.Remove("db"), "the mount point is empty")
 		requireTreeHas(t, "volume", small(vfs.OS), c)
 	})

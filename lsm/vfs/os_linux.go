@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"sync"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -133,4 +134,38 @@ func (f *osFile) wrapError(op string, err error) error {
 		return nil
 	}
 	return &os.PathError{Op: op, Path: f.file.Name(), Err: err}
+}
+
+// A statxCall holds the state of one statx call for a file's link count. It is pooled like a fdatasyncCall.
+type statxCall struct {
+	emptyPath byte
+	stat      unix.Statx_t
+	errno     unix.Errno
+	run       func(fd uintptr)
+}
+
+var statxCalls = sync.Pool{New: func() any {
+	s := new(statxCall)
+	s.run = func(fd uintptr) {
+		// unix.Statx would allocate a copy of the path.
+		_, _, s.errno = unix.Syscall6(unix.SYS_STATX, fd, uintptr(unsafe.Pointer(&s.emptyPath)),
+			unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_NLINK, uintptr(unsafe.Pointer(&s.stat)), 0)
+	}
+	return s
+}}
+
+// IsLinked reports whether the file is known to have a name in some directory. It is cheap enough for each commit, because
+// it asks no network volume's server. Unlike fstat, it also asks for no times, which the kernel would then have to update
+// with the next write.
+func (f *osFile) IsLinked() bool {
+	s := statxCalls.Get().(*statxCall)
+	defer statxCalls.Put(s)
+	if f.raw.Control(s.run) != nil {
+		return false
+	}
+	if s.errno != 0 {
+		// Old kernels lack statx, and some sandboxes forbid it.
+		return f.isLinkedByFstat()
+	}
+	return s.stat.Nlink > 0
 }

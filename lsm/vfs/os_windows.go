@@ -46,3 +46,13 @@ func freeBytes(dir string) (int64, error) {
 	}
 	return int64(free), nil
 }
+
+// IsLinked reports whether the file is known to have a name in some directory.
+func (f *osFile) IsLinked() bool {
+	var info windows.ByHandleFileInformation
+	var infoErr error
+	err := f.raw.Control(func(fd uintptr) {
+		infoErr = windows.GetFileInformationByHandle(windows.Handle(fd), &info)
+	})
+	return err == nil && infoErr == nil && info.NumberOfLinks > 0
+}

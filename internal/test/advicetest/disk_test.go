@@ -144,6 +144,15 @@ var diskRows = []row{
 			w.False(w.lists("files-deleted"))
 		},
 	},
+	{
+		name: "the directory is moved",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.NoError(w.Node(2).Disk().Rename("/node", "/moved"))
+		},
+		says:   []string{"Put the directory back"},
+		remedy: func(w *world) { w.NoError(w.Node(w.speaker("Put the directory back")).Disk().Rename("/moved", "/node")) },
+	},
 }
 
 // setTableAside renames the table that the advice names, while its node is stopped.

@@ -27,7 +27,8 @@ func counters(dbs []*kvstore.DB) (socketWrites, systemCalls uint64) {
 	for _, db := range dbs {
 		m := db.Metrics()
 		socketWrites += m.Transport.Writes
-		systemCalls += m.Transport.Writes + m.Transport.Reads + m.Engine.Groups + m.Engine.Syncs
+		// Each commit group is written, and then checks that the log has a name.
+		systemCalls += m.Transport.Writes + m.Transport.Reads + 2*m.Engine.Groups + m.Engine.Syncs
 	}
 	return socketWrites, systemCalls
 }
