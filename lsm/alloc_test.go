@@ -135,3 +135,4 @@ type plainFile struct {
 
 func (f *plainFile) WriteAt(b []byte, off int64) (int, error) { return copy(f.b[off:], b), nil }
 func (f *plainFile) SyncData() error                          { return nil }
+func (f *plainFile) IsLinked() bool                           { return true }
