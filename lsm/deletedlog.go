@@ -16,7 +16,7 @@ import (
 var errLogDeleted = errors.New("the log was deleted")
 
 // rewriteIfLogDeleted returns nil once the commit group, which was just persisted, is in a WAL that has a name.
-func (t *Tree) rewriteIfLogDeleted(g wal.CommitGroup) error {
+func rewriteIfLogDeleted(t *Tree, g wal.CommitGroup) error {
 	if len(g.Entries) == 0 || !t.log.IsDeleted() {
 		return nil
 	}
@@ -27,26 +27,26 @@ func (t *Tree) rewriteIfLogDeleted(g wal.CommitGroup) error {
 		case t.files.requests <- make(chan struct{}):
 		default:
 		}
-		return t.deletedLogError()
+		return deletedLogError(t)
 	}
-	t.awaitFileCheck()
+	awaitFileCheck(t)
 	if err := t.failure(); err != nil {
 		return err
 	}
 	if t.files.writeError() != nil || t.log.IsDeleted() {
-		return t.deletedLogError()
+		return deletedLogError(t)
 	}
 	if err := t.persistGroup(g); err != nil {
 		return err
 	}
 	if t.log.IsDeleted() {
-		return t.deletedLogError()
+		return deletedLogError(t)
 	}
 	return nil
 }
 
 // awaitFileCheck has the fileGuard check the files now, and waits until it has done so or the tree has failed.
-func (t *Tree) awaitFileCheck() {
+func awaitFileCheck(t *Tree) {
 	checked := make(chan struct{})
 	requests := t.files.requests
 	for {
@@ -66,7 +66,7 @@ func (t *Tree) awaitFileCheck() {
 
 // deletedLogError returns the temporary error for writers whose commit group is only in a deleted WAL. The outcome is
 // unknown, because a copy of that file may have the group.
-func (t *Tree) deletedLogError() error {
+func deletedLogError(t *Tree) error {
 	refusal := t.files.writeError()
 	if refusal == nil {
 		refusal = &diskFaultError{base.Unwritable(fmt.Errorf("%s: %w", t.dir, errLogDeleted))}

@@ -91,6 +91,7 @@ func TestWriteWaitsForNewLog(t *testing.T) {
 		tree := open(t, o)
 		defer tree.Close()
 		c := fill(t, tree, 0, 10)
+		require.NoError(t, tree.ApplySync(nil))
 		synctest.Wait()
 		removeFiles(t, vfs.OS, ".log")
 		require.NoError(t, tree.ApplySync(nil))

@@ -21,8 +21,9 @@ func TestFilesBesideTheEngineStayWithIt(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.Rename("node", "moved"))
 	require.NoError(t, os.Mkdir("node", 0o700))
-	require.NoError(t, s.moveDataAsideForRejoin(chainOf(t, s, "a")[0]))
+	require.ErrorContains(t, s.moveDataAsideForRejoin(chainOf(t, s, "a")[0]), "the directory was moved")
 	require.NoError(t, os.Remove("node"), "the directory at the path is empty")
 	require.FileExists(t, "moved/"+identityName)
-	require.DirExists(t, DataDir("moved/"+setAsideDir))
+	require.DirExists(t, "moved/"+setAsideDir)
+	require.DirExists(t, DataDir("moved"))
 }

@@ -150,8 +150,12 @@ var diskRows = []row{
 			w.form(0, 1, 2)
 			w.NoError(w.Node(2).Disk().Rename("/node", "/moved"))
 		},
-		says:   []string{"Put the directory back"},
-		remedy: func(w *world) { w.NoError(w.Node(w.speaker("Put the directory back")).Disk().Rename("/moved", "/node")) },
+		says: []string{"Put the directory back"},
+		remedy: func(w *world) {
+			// The other machines relay the cause under the member's name.
+			moved := w.speaker("The cause: /node/data")
+			w.NoError(w.Node(moved).Disk().Rename("/moved", "/node"))
+		},
 	},
 }
 
