@@ -144,6 +144,19 @@ var diskRows = []row{
 			w.False(w.lists("files-deleted"))
 		},
 	},
+	{
+		name: "the directory is moved",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.NoError(w.Node(2).Disk().Rename("/node", "/moved"))
+		},
+		says: []string{"Put the directory back"},
+		remedy: func(w *world) {
+			// The other machines relay the cause under the member's name.
+			moved := w.speaker("The cause: /node/data")
+			w.NoError(w.Node(moved).Disk().Rename("/moved", "/node"))
+		},
+	},
 }
 
 // setTableAside renames the table that the advice names, while its node is stopped.
