@@ -93,7 +93,8 @@ func getex(r *request) (err error) {
 	if typeErr := get(r); typeErr != nil || !pending.exists() {
 		return typeErr
 	}
-	if !expires.Equal(pending.Expires) {
+	// Redis counts an explicit expiry as a change for WATCH, even if the key already has it.
+	if len(r.args) == 4 || !expires.Equal(pending.Expires) {
 		pending.put(pending.Value, expires)
 	}
 	return err

@@ -40,6 +40,10 @@
 //	commands.go     the table of commands, and COMMAND
 //	request.go      one command's arguments and reply
 //	pipeline.go     dispatching commands, and ordering their replies
+//	order.go        keeping a pipeline's commands in order for other clients
+//	holds.go        asking the members to hold a pipeline's keys
+//	holdtable.go    the holds that this member has granted
+//	peers.go        which members take part in holds
 //	keyqueue.go     letting commands on one key share a write
 //	coalesce.go     batching messages to other nodes
 //	deadline.go     deadlines that commands share

@@ -3,6 +3,7 @@ package resp
 import (
 	"bytes"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/tidwall/redcon"
@@ -35,6 +36,18 @@ type watchedKey struct {
 
 func (w *watchedKey) isUnchanged(v value) bool {
 	return v.exists() == w.exists && v.keyVersion.Equal(w.version) && (!w.exists || v.Expires.Equal(w.expires))
+}
+
+// watchesUnchanged reports whether r's client is preparing a transaction on r's key, and v is still the value that it has
+// watched. A command that changes nothing must then write nothing, because the new version would abort the transaction.
+func (r *request) watchesUnchanged(v *value) bool {
+	w := r.tx.watched
+	return w != nil && !r.tx.open && w.key == r.key && w.isUnchanged(*v)
+}
+
+// anyWatchesUnchanged reports whether watchesUnchanged holds for one of the requests that share a write.
+func anyWatchesUnchanged(rs []*request, v *value) bool {
+	return slices.ContainsFunc(rs, func(r *request) bool { return r.watchesUnchanged(v) })
 }
 
 func watch(r *request) error {

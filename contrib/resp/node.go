@@ -13,6 +13,7 @@ import (
 // nodeInternals are the methods of a *kvstore.DB that the server needs beyond its API. See bridge.Of.
 type nodeInternals interface {
 	View() *cluster.View
+	Cluster() *cluster.Cluster
 	MaxValueBytes() int
 	StatesOnly() kvstore.ScanOption
 	Step(ctx context.Context, key string, step *coord.Step, fn func(kvstore.Item) ([]byte, error), level kvstore.Consistency) error

@@ -22,12 +22,15 @@ const (
 )
 
 // A pipeline queues the single-key commands that arrived together. Commands for the same key run in order, and
-// commands for different keys run concurrently. Any other command waits for the queue to drain and runs alone.
+// commands for different keys run concurrently, under a hold that hides their order. Any other command waits for the
+// queue to drain and runs alone.
 type pipeline struct {
 	queue []*request
 	// fetches counts the queued commands whose replies contain a stored value.
 	fetches int
 	window  fetchWindow
+	// readsWereDisturbed is set if other clients were writing the keys of the last hold. Reads then wait for their hold.
+	readsWereDisturbed bool
 }
 
 // A fetchWindow is the number of values to read at once. Their sizes are not known in advance, so the window starts
@@ -81,7 +84,7 @@ func (c *conn) runOutsidePipeline(r *request) {
 		c.server.coalescer.markConnBusyAndYield(c.server.node)
 		defer c.server.coalescer.markConnIdle()
 	}
-	r.execute((*request).runWithinMemoryBudget)
+	r.runAloneBesideHolds()
 }
 
 // hasOneKey reports whether the command has a single known key, so that it can be queued in the pipeline.
@@ -138,18 +141,7 @@ func (c *conn) drainQueue() {
 		return
 	}
 	c.server.coalescer.markConnBusyAndYield(c.server.node)
-	switch {
-	case len(queue) == 1:
-		runInOrder(queue)
-	case queue[0].cmd.runBatch != nil && countLeadingSameCommand(queue) == len(queue):
-		if done := tryRunAsBatch(queue); done {
-			break
-		}
-		fallthrough
-	default:
-		lanes := groupByKey(queue)
-		inParallel(len(lanes), func(i int) { runInOrder(lanes[i]) })
-	}
+	c.runAsIfInOrder(queue)
 	c.server.coalescer.markConnIdle()
 	if c.fetches > 0 {
 		bytes := 0
@@ -165,6 +157,24 @@ func (c *conn) drainQueue() {
 	clear(queue)
 	c.queue = queue[:0]
 	c.fetches = 0
+}
+
+// runInAnyOrder executes the requests for each key in order, and those for different keys concurrently.
+func runInAnyOrder(rs []*request) {
+	if len(rs) == 1 {
+		runInOrder(rs)
+		return
+	}
+	if looksLikeBatch(rs) && tryRunAsBatch(rs) {
+		return
+	}
+	lanes := groupByKey(rs)
+	inParallel(len(lanes), func(i int) { runInOrder(lanes[i]) })
+}
+
+// looksLikeBatch reports whether all requests have the same command, and that command can run as a batch.
+func looksLikeBatch(rs []*request) bool {
+	return rs[0].cmd.runBatch != nil && countLeadingSameCommand(rs) == len(rs)
 }
 
 // appendRepliesAndFree appends the requests' replies to the output and frees the requests.

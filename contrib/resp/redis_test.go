@@ -18,12 +18,15 @@ import (
 	"example.com/kvstore"
 )
 
-func startRedis(t *testing.T) *wire {
-	need(t, "redis-server", "--version")
+func startRedis(t *testing.T) *wire { return startProgram(t, "redis-server") }
+
+// startProgram starts redis-server or valkey-server.
+func startProgram(t *testing.T, program string) *wire {
+	need(t, program, "--version")
 	dir, err := os.MkdirTemp("", "redis") // t.TempDir may be too long for a socket
 	require.NoError(t, err)
 	socket := filepath.Join(dir, "socket")
-	cmd := exec.CommandContext(t.Context(), "redis-server", "--port", "0", "--unixsocket", socket, "--dir", dir, "--save", "")
+	cmd := exec.CommandContext(t.Context(), program, "--port", "0", "--unixsocket", socket, "--dir", dir, "--save", "")
 	cmd.Env = append(os.Environ(), "LC_ALL=C") // by which scripts compare strings
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {

@@ -1,0 +1,307 @@
+package resp
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
+)
+
+func clusterOf(n *kvtest.Node) *cluster.Cluster { return bridge.Of[nodeInternals](n.DB()).Cluster() }
+
+func holderOf(n *kvtest.Node) *holder {
+	holders.Lock()
+	defer holders.Unlock()
+	return holders.byNode[clusterOf(n)]
+}
+
+// takesHolds reports whether the node's pipelines would now ask for holds, and of how many other members.
+func takesHolds(n *kvtest.Node) (members int, ok bool) {
+	nodes, ok := holderOf(n).peers.membersToAsk(clusterOf(n).View(), kvstore.Quorum)
+	return len(nodes), ok
+}
+
+// numberIn returns the number in a reply to GET, or 0 for a missing key.
+func numberIn(t testing.TB, reply string) int {
+	if reply == "nil" {
+		return 0
+	}
+	n, err := strconv.Atoi(reply[1:])
+	assert.NoError(t, err)
+	return n
+}
+
+// announcement is a pipeline in which the last write needs far fewer steps than the earlier ones.
+func announcement(n int) []string {
+	order := slices.Repeat([]string{"SET order 0 KEEPTTL", "EXPIRE order 9000"}, 3)
+	return append(order, fmt.Sprint("SET order ", n), fmt.Sprint("SET ready ", n))
+}
+
+// checkAnnouncements has the first client announce orders, while the others check that each announced order is complete.
+func checkAnnouncements(t testing.TB, at ...*wire) {
+	reads := []string{"GET ready", "MGET ready", eval("return redis.call('get','ready')", "0")}
+	for round := range 9 {
+		at[0].do("DEL ready")
+		together(at, func(i int, w *wire) {
+			if i == 0 {
+				assert.NotRegexp(t, "-[A-Z]", w.pipe(announcement(777)...))
+				return
+			}
+			for !strings.HasSuffix(w.do(reads[round%len(reads)]), "$777") {
+				time.Sleep(100 * time.Microsecond)
+			}
+			assert.Equal(t, "$777", w.do("GET order"))
+		})
+	}
+}
+
+func TestPipelinedWritesAreSeenInOrder(t *testing.T) {
+	withEachResolver(t, func(t testing.TB, _ *kvtest.Cluster, at []*wire) { checkAnnouncements(t, at...) })
+}
+
+func TestServersOfOneNodeShareHolds(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+		second, stop := connect(t, c.Node(0).DB())
+		checkAnnouncements(t, at[0], second)
+		stop()
+		checkAnnouncements(t, at[1], at[0])
+	})
+}
+
+func TestPipelinedReadsSeeWritesInOrder(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
+		// The first key is read last, because its other commands come before.
+		slow := append(slices.Repeat([]string{"STRLEN ready"}, 12), "GET ready", "GET order")
+		var done atomic.Bool
+		together(at, func(i int, w *wire) {
+			for n := 1; i == 0 && n <= 60; n++ {
+				w.do(fmt.Sprint("SET order ", n))
+				w.do(fmt.Sprint("SET ready ", n))
+				time.Sleep(time.Duration(n%6) * 10 * time.Millisecond)
+			}
+			for i > 0 && !done.Load() {
+				replies := w.pipe(slow...)
+				assert.LessOrEqual(t, numberIn(t, replies[12]), numberIn(t, replies[13]))
+			}
+			done.Store(true)
+		})
+	})
+}
+
+func TestCrossingPipelinesFinishInOrder(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
+		for round := range 40 {
+			keys := numbered(fmt.Sprint(round, ":%d"), 3)
+			sawNothing := make([]bool, len(at))
+			began := time.Now()
+			together(at, func(i int, w *wire) {
+				replies := w.pipe("SET "+keys[i]+" 1", "STRLEN "+keys[(i+1)%3])
+				assert.Equal(t, "+OK", replies[0])
+				sawNothing[i] = replies[1] == ":0"
+			})
+			require.Contains(t, sawNothing, false, "each read has overtaken its own pipeline's write")
+			require.Less(t, time.Since(began), holdTimeout)
+		}
+	})
+}
+
+// holdKeys takes a hold for writing, as a pipeline at the node would.
+func holdKeys(t testing.TB, n *kvtest.Node) *holdRequest {
+	time.Sleep(time.Second)
+	q := holderOf(n).request([]keyUse{useOf("a", true), useOf("b", true)}, kvstore.Quorum)
+	require.NotNil(t, q)
+	commands, _, err := q.await(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, 2, commands)
+	return q
+}
+
+func TestHoldOfAFailedMemberExpires(t *testing.T) {
+	for name, fail := range map[string]func(*kvtest.Cluster){
+		"crash":  func(c *kvtest.Cluster) { c.Crash(0) },
+		"freeze": func(c *kvtest.Cluster) { c.Freeze(0, 10*time.Second) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+				defer holdKeys(t, c.Node(0)).end()
+				fail(c)
+				began := time.Now()
+				require.Equal(t, "nil", at[1].do("GET other"))
+				require.Less(t, time.Since(began), holdLease/2)
+				require.Equal(t, "+OK", at[1].do("SET a 1"))
+				require.InDelta(t, holdLease, time.Since(began), float64(holdLease/4))
+			})
+		})
+	}
+}
+
+func TestLongHoldIsRenewedAndItsWaitersTimeOut(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+		q := holdKeys(t, c.Node(0))
+		for line, want := range map[string]string{"GET a": "^-TRYAGAIN.*held", "SET b 1": "^-UNCERTAIN.*held", "KEYS *": "^-TRYAGAIN.*held"} {
+			require.Regexp(t, want, at[1].do(line))
+		}
+		q.end()
+		require.Equal(t, "$1", at[1].do("GET b"))
+	})
+}
+
+func TestPipelinesStayInOrderWithoutAMember(t *testing.T) {
+	for name, fail := range map[string]func(*kvtest.Cluster){
+		"crash":  func(c *kvtest.Cluster) { c.Crash(2) },
+		"freeze": func(c *kvtest.Cluster) { c.Freeze(2, 10*time.Second) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+				time.Sleep(time.Second)
+				at[0].Write(encode(announcement(1)...))
+				for holderOf(c.Node(2)).table.keys.Load() == 0 {
+					time.Sleep(50 * time.Microsecond)
+				}
+				fail(c)
+				for range announcement(1) {
+					require.NotRegexp(t, "^-", at[0].reply())
+				}
+				checkAnnouncements(t, at[0], at[1])
+			})
+		})
+	}
+}
+
+func TestPipelinesStayInOrderForAMemberThatIsCutOff(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+		c.Cut(0, 2)
+		c.Cut(2, 0)
+		time.Sleep(10 * time.Second)
+		checkAnnouncements(t, at[0], at[2])
+	})
+}
+
+func TestMemberThatBeginsToServeWaitsForHolds(t *testing.T) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		first, stop := connect(c.T, c.Node(0).DB())
+		defer stop()
+		q := holdKeys(c.T, c.Node(0))
+		require.Empty(c.T, q.asked)
+
+		late, stopLate := connect(c.T, c.Node(1).DB())
+		defer stopLate()
+		began := time.Now()
+		time.AfterFunc(holdLease/2, q.end)
+		require.Equal(c.T, "nil", late.do("GET a"))
+		require.InDelta(c.T, holdLease/2, time.Since(began), float64(holdLease/10))
+		checkAnnouncements(c.T, first, late)
+
+		// A member that has stopped in an orderly way does not keep the others from taking holds.
+		stopLate()
+		c.Stop(1)
+		require.Empty(c.T, holdAndEnd(c.T, c.Node(0)).asked)
+	})
+}
+
+func holdAndEnd(t testing.TB, n *kvtest.Node) *holdRequest {
+	q := holdKeys(t, n)
+	q.end()
+	return q
+}
+
+func TestMemberOfAnOlderReleasePreventsHolds(t *testing.T) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		old, stopOld := connect(c.T, c.Node(2).DB())
+		defer stopOld()
+		holderOf(c.Node(2)).peers.cancel()
+		clusterOf(c.Node(2)).SetRedisHandler(func(r cluster.Request) { r.Fail(uint8(replica.Invalid), "unknown operation") })
+		time.Sleep(time.Second)
+		w, stop := connect(c.T, c.Node(0).DB())
+		defer stop()
+		checkAnnouncements(c.T, w, old)
+		_, ok := takesHolds(c.Node(0))
+		require.False(c.T, ok)
+	})
+}
+
+func TestHoldsAreTakenAtUpTo16Members(t *testing.T) {
+	sim.Run(t, 1, &kvtest.Options{Nodes: maxHoldMembers + 1}, func(c *kvtest.Cluster) {
+		var at []*wire
+		var stopLast func() error
+		for _, n := range c.Nodes() {
+			w, stop := connect(c.T, n.DB())
+			defer stop()
+			at = append(at, w)
+			stopLast = stop
+		}
+		checkAnnouncements(c.T, at[0], at[maxHoldMembers])
+		_, ok := takesHolds(c.Node(0))
+		require.False(c.T, ok)
+		stopLast()
+		require.Len(c.T, holdAndEnd(c.T, c.Node(0)).asked, maxHoldMembers-1)
+	})
+}
+
+func TestPipelinesRunConcurrently(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
+		took := func(lines ...string) time.Duration {
+			began := time.Now()
+			at[0].pipe(lines...)
+			return time.Since(began)
+		}
+		for _, format := range []string{"SET k%d v", "GET k%d"} {
+			lines := numbered(format, 100)
+			took(lines...)
+			var oneByOne time.Duration
+			for _, line := range lines {
+				oneByOne += took(line)
+			}
+			require.Less(t, took(lines...), oneByOne/10, format)
+		}
+	})
+}
+
+func TestHoldTable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := newHoldTable()
+		issued := uint64(0)
+		add := func(uses ...keyUse) (grant, bool) {
+			issued++
+			return table.add(holdID{number: issued}, uses, true)
+		}
+		granted := func(uses ...keyUse) int {
+			g, _ := add(uses...)
+			return g.commands
+		}
+		a, b, c, d := useOf("a", false), useOf("b", false), useOf("c", false), useOf("d", false)
+		require.Equal(t, 3, granted(a, b, b.asWrite()))
+		require.Equal(t, 2, granted(c, a, b), "holds share only what they read")
+		require.Equal(t, 0, granted(a.asWrite(), d))
+		table.beginWrites([]keyUse{d})
+		require.Equal(t, 1, granted(a, d))
+		table.endWrites([]keyUse{d})
+		time.Sleep(time.Millisecond)
+		g, _ := add(a, d)
+		require.Equal(t, grant{2, time.Millisecond}, g)
+
+		time.Sleep(2 * holdLease)
+		require.Equal(t, maxHeldKeys, granted(slices.Repeat([]keyUse{a}, maxHeldKeys)...))
+		_, ok := add(b)
+		require.False(t, ok)
+		time.Sleep(2 * holdLease)
+		require.Zero(t, table.keys.Load())
+		require.Empty(t, table.holdsWhere(func(*hold) bool { return true }))
+	})
+}
