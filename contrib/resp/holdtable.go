@@ -85,7 +85,7 @@ func newHoldTable() *holdTable {
 
 // add holds the uses before the first one that conflicts, and keeps the slice. It never waits, so holds cannot deadlock. ok
 // is false if the table is full.
-func (t *holdTable) add(id holdID, uses []keyUse, expires bool) (g grant, ok bool) {
+func (t *holdTable) add(id holdID, uses []keyUse, remote bool) (g grant, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.keys.Load()+int64(len(uses)) > maxHeldKeys || t.mu.holds[id] != nil {
@@ -93,18 +93,26 @@ func (t *holdTable) add(id holdID, uses []keyUse, expires bool) (g grant, ok boo
 	}
 	// A write counts itself and then loads t.keys. With the opposite order here, at least one side sees the other.
 	t.keys.Add(int64(len(uses)))
-	if i := slices.IndexFunc(uses, t.conflictsLocked); i >= 0 {
+	i := slices.IndexFunc(uses, t.conflictsLocked)
+	if i >= 0 && remote {
+		// The sender has already checked its own holds. If one of them conflicts, the message that ends it is only late.
+		own := t.selectLocked(func(h *hold) bool { return h.id.boot == id.boot })
+		t.countLocked(-1, own...)
+		i = slices.IndexFunc(uses, t.conflictsLocked)
+		t.countLocked(+1, own...)
+	}
+	if i >= 0 {
 		t.keys.Add(int64(i - len(uses)))
 		uses = uses[:i]
 	}
 	h := &hold{id: id, uses: uses, ended: make(chan struct{})}
-	if expires {
+	if remote {
 		h.lease = time.AfterFunc(holdLease, func() { t.remove(id) })
 	}
 	t.mu.holds[id] = h
+	t.countLocked(+1, h)
 	lastWrite := int64(0)
 	for _, u := range uses {
-		t.mu.uses[u]++
 		if !u.writes() {
 			lastWrite = max(lastWrite, t.written[u.slot()].Load())
 		}
@@ -112,15 +120,27 @@ func (t *holdTable) add(id holdID, uses []keyUse, expires bool) (g grant, ok boo
 	return grant{len(uses), time.Since(t.created) - time.Duration(lastWrite)}, true
 }
 
+// countLocked adds delta to the count of each of the holds' uses.
+func (t *holdTable) countLocked(delta int32, holds ...*hold) {
+	for _, h := range holds {
+		for _, u := range h.uses {
+			if n := t.mu.uses[u] + delta; n > 0 {
+				t.mu.uses[u] = n
+			} else {
+				delete(t.mu.uses, u)
+			}
+		}
+	}
+}
+
+// isHeldLocked reports whether a hold conflicts with u.
+func (t *holdTable) isHeldLocked(u keyUse) bool {
+	return t.mu.uses[u.asWrite()] > 0 || (u.writes() && t.mu.uses[u.asRead()] > 0)
+}
+
 func (t *holdTable) conflictsLocked(u keyUse) bool {
-	if t.mu.uses[u.asWrite()] > 0 {
-		return true
-	}
-	if u.writes() {
-		return t.mu.uses[u.asRead()] > 0
-	}
 	// Holds share the keys that they read. If such keys could change, two pipelines might see the changes in opposite orders.
-	return t.writing[u.slot()].Load() > 0
+	return t.isHeldLocked(u) || (!u.writes() && t.writing[u.slot()].Load() > 0)
 }
 
 // renew starts a hold's lease again.
@@ -145,12 +165,8 @@ func (t *holdTable) remove(id holdID) {
 		if u.writes() {
 			t.recordWrite(u, now)
 		}
-		if n := t.mu.uses[u]; n > 1 {
-			t.mu.uses[u] = n - 1
-		} else {
-			delete(t.mu.uses, u)
-		}
 	}
+	t.countLocked(-1, h)
 	delete(t.mu.holds, id)
 	t.keys.Add(-int64(len(h.uses)))
 	if h.lease != nil {
@@ -204,6 +220,39 @@ func (t *holdTable) holdsWith(keys []keyUse, way func(keyUse) keyUse) []*hold {
 		return found
 	}
 	return t.selectLocked(func(h *hold) bool { return slices.ContainsFunc(h.uses, isHeld) })
+}
+
+// awaitFree waits until no hold conflicts with the uses, but at most for limit. It returns how long it has waited.
+func (t *holdTable) awaitFree(ctx context.Context, uses []keyUse, limit time.Duration) time.Duration {
+	if limit <= 0 {
+		return 0
+	}
+	holds := t.firstConflict(uses)
+	if holds == nil {
+		return 0
+	}
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for holds != nil && awaitEnd(ctx, holds) {
+		holds = t.firstConflict(uses)
+	}
+	return time.Since(began)
+}
+
+// firstConflict returns the holds that conflict with the earliest use that has a conflict.
+func (t *holdTable) firstConflict(uses []keyUse) []*hold {
+	if t.keys.Load() == 0 {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	i := slices.IndexFunc(uses, t.isHeldLocked)
+	if i < 0 {
+		return nil
+	}
+	sameKey := func(u keyUse) bool { return u.asRead() == uses[i].asRead() }
+	return t.selectLocked(func(h *hold) bool { return slices.ContainsFunc(h.uses, sameKey) })
 }
 
 // holdsWhere returns the holds for which match returns true.

@@ -20,17 +20,22 @@ import (
 // maxHeldSteps limits the calls that a pipeline makes for one key during a hold, because other clients wait for them.
 const maxHeldSteps = 16
 
+// maxConflictWait is how long queued commands wait for all their keys to be free. It is not part of their timeout, so the sum
+// must stay below the 3 s after which clients retry.
+const maxConflictWait = 300 * time.Millisecond
+
 var errKeyHeld = fmt.Errorf("%w: another client's pipeline has held the key for too long", kvstore.ErrOverloaded)
 
 // runAsIfInOrder executes single-key requests so that no Redis client sees a later one take effect before an earlier one.
 func (c *conn) runAsIfInOrder(rs []*request) {
 	mayHold := true
+	patience := maxConflictWait
 	for len(rs) > 0 {
 		sameKey := countLeadingSameKey(rs)
 		done := 0
 		if mayHold && sameKey < len(rs) && !c.timedOut.Load() {
 			// After a failure no further hold is tried, since a member that hangs would delay each attempt.
-			done, mayHold = c.runUnderHold(rs[:countWithinStepLimit(rs)])
+			done, mayHold = c.runUnderHold(rs[:countWithinStepLimit(rs)], &patience)
 		}
 		if done == 0 {
 			done = sameKey
@@ -71,12 +76,14 @@ func countWithinStepLimit(rs []*request) int {
 }
 
 // runUnderHold executes the leading requests whose keys it can hold, and returns their number. ok is false if it failed for
-// another reason than a conflict.
-func (c *conn) runUnderHold(rs []*request) (done int, ok bool) {
+// another reason than a conflict. It deducts the time that it waits for other holds from patience.
+func (c *conn) runUnderHold(rs []*request, patience *time.Duration) (done int, ok bool) {
 	uses := make([]keyUse, len(rs))
 	for i, r := range rs {
 		uses[i] = useOf(r.key, r.writes())
 	}
+	// Waiting for the other pipelines is faster than running in many pieces between their keys.
+	*patience -= c.server.holder.table.awaitFree(c.server.ctx, uses, *patience)
 	q := c.server.holder.request(uses, c.server.writeLevel)
 	if q == nil {
 		return 0, false

@@ -84,7 +84,7 @@ func TestServersOfOneNodeShareHolds(t *testing.T) {
 
 func TestPipelinedReadsSeeWritesInOrder(t *testing.T) {
 	withWires(t, nil, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
-		// The first key is read last, because its other commands come before.
+		// The first key is read last, because its other commands come first.
 		slow := append(slices.Repeat([]string{"STRLEN ready"}, 12), "GET ready", "GET order")
 		var done atomic.Bool
 		together(at, func(i int, w *wire) {
@@ -279,7 +279,7 @@ func TestHoldTable(t *testing.T) {
 		issued := uint64(0)
 		add := func(uses ...keyUse) (grant, bool) {
 			issued++
-			return table.add(holdID{number: issued}, uses, true)
+			return table.add(holdID{boot: issued}, uses, true)
 		}
 		granted := func(uses ...keyUse) int {
 			g, _ := add(uses...)
@@ -289,6 +289,8 @@ func TestHoldTable(t *testing.T) {
 		require.Equal(t, 3, granted(a, b, b.asWrite()))
 		require.Equal(t, 2, granted(c, a, b), "holds share only what they read")
 		require.Equal(t, 0, granted(a.asWrite(), d))
+		again, _ := table.add(holdID{boot: 1, number: 1}, []keyUse{b, c.asWrite()}, true)
+		require.Equal(t, 1, again.commands, "a member's holds conflict only with those of others")
 		table.beginWrites([]keyUse{d})
 		require.Equal(t, 1, granted(a, d))
 		table.endWrites([]keyUse{d})

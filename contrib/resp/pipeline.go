@@ -15,7 +15,7 @@ const (
 	maxQueued = 256
 	// maxParallel limits the concurrent calls to the node that one connection makes.
 	maxParallel = 16
-	// maxFetched limits the number of values that are read at once.
+	// maxFetched limits the number of values that a multi-key command reads at once.
 	maxFetched = 64
 	// targetFetchBytes is the desired total size of the values that are read at once.
 	targetFetchBytes = 256 << 10
@@ -41,7 +41,7 @@ func (w fetchWindow) size() int { return max(int(w), 1) }
 
 // resize adapts the window to the number and total size of the values just read.
 func (w *fetchWindow) resize(valuesRead, bytes int) {
-	*w = fetchWindow(min(w.size()+3*valuesRead, maxFetched, valuesRead*targetFetchBytes/max(bytes, 1)))
+	*w = fetchWindow(min(w.size()+3*valuesRead, maxQueued, valuesRead*targetFetchBytes/max(bytes, 1)))
 }
 
 // dispatch adds a command to the open transaction or the pipeline queue, or runs it immediately.
