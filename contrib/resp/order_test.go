@@ -199,10 +199,10 @@ func TestMemberThatBeginsToServeWaitsForHolds(t *testing.T) {
 		q := holdKeys(c.T, c.Node(0))
 		require.Empty(c.T, q.asked)
 
-		late, stopLate := connect(c.T, c.Node(1).DB())
-		defer stopLate()
 		began := time.Now()
 		time.AfterFunc(holdLease/2, q.end)
+		late, stopLate := connect(c.T, c.Node(1).DB())
+		defer stopLate()
 		require.Equal(c.T, "nil", late.do("GET a"))
 		require.InDelta(c.T, holdLease/2, time.Since(began), float64(holdLease/10))
 		checkAnnouncements(c.T, first, late)
