@@ -109,7 +109,7 @@ func TestCrossingPipelinesFinishInOrder(t *testing.T) {
 			sawNothing := make([]bool, len(at))
 			began := time.Now()
 			together(at, func(i int, w *wire) {
-				replies := w.pipe("SET "+keys[i]+" 1", "STRLEN "+keys[(i+1)%3])
+				replies := w.pipe("SET "+keys[i]+" 1 KEEPTTL", "STRLEN "+keys[(i+1)%3])
 				assert.Equal(t, "+OK", replies[0])
 				sawNothing[i] = replies[1] == ":0"
 			})
