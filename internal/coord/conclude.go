@@ -70,6 +70,7 @@ func (p *paxosPhaseRunner) sendPaxosAccept(b *paxosBatch, record vclock.Set, f *
 // If the step is to send the batch's writes, they are marked as sent under the same lock as the decision. So a call
 // that gives up concurrently either cancels the batch in time, or learns that its write was sent.
 func (p *paxosPhaseRunner) decideNextBatchAction(b *paxosBatch) (record vclock.Set, step paxos.BatchAction) {
+	b.dropExpiredSiblings()
 	if b.replace != nil {
 		b.found.SetValuesToPropose(*b.replace)
 	}

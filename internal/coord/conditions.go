@@ -135,16 +135,16 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	if !c.conditionFailsLocally(w) {
 		return c.replicateSessionWrites(ctx, w)
 	}
-	asked := c.cluster.NowForExpiry()
+	earliest := c.earliestPossibleCallStart()
 	got, err := c.GetWithoutCountingRead(ctx, w.Key, Strong)
 	set, decodeErr := got.Set()
 	if err != nil || decodeErr != nil {
 		return c.replicateSessionWrites(ctx, w)
 	}
-	now := c.cluster.NowForExpiry()
+	now := c.cluster.ObserveExpiry(set, c.cluster.NowForExpiry())
 	err = checkCondition(w, set, siblings.LiveValues(set, now))
 	switch {
-	case siblings.AllExpired(set, now), siblings.SiblingExpiresBetween(set, asked, now):
+	case siblings.AllExpired(set, now), siblings.SiblingExpiresBetween(set, earliest, now):
 		// A value has expired by this node's clock, but other nodes may still see it. Leave the condition to the
 		// Paxos write, which handles expiry safely.
 		return nil

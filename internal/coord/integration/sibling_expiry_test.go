@@ -1,0 +1,136 @@
+//go:build system || invariants
+
+package integration_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+// readsOfKey holds each kind of majority read of "key".
+var readsOfKey = map[string]func(t *testing.T, kv *kvstore.DB) kvstore.Item{
+	"Get": func(t *testing.T, kv *kvstore.DB) kvstore.Item {
+		it, err := kv.Get(ctx, "key")
+		assert.NoError(t, err)
+		return it
+	},
+	"strong Get": func(t *testing.T, kv *kvstore.DB) kvstore.Item {
+		it, err := kv.Get(ctx, "key", kvstore.Strong)
+		assert.NoError(t, err)
+		return it
+	},
+	"GetMany": func(t *testing.T, kv *kvstore.DB) kvstore.Item {
+		items, err := kv.GetMany(ctx, []string{"key", "other"})
+		require.NoError(t, err)
+		return items[0]
+	},
+	"Scan": func(t *testing.T, kv *kvstore.DB) (found kvstore.Item) {
+		for it, err := range kv.Scan(ctx) {
+			assert.NoError(t, err)
+			found = it
+		}
+		return found
+	},
+	"refusal": func(t *testing.T, kv *kvstore.DB) kvstore.Item {
+		_, err := kv.Put(ctx, "key", []byte("refused"), kvstore.IfAbsent)
+		return refused(t, err)
+	},
+}
+
+// An Update finds a sibling alive and renews it, as Redis's EXPIRE does. The sibling expires before the write is sent.
+func TestSimUpdateRenewsNoSiblingThatAReadLeftOut(t *testing.T) {
+	for name, read := range readsOfKey {
+		for _, nodes := range []int{1, 3} {
+			t.Run(name, func(t *testing.T) {
+				sim.RunWhenReady(t, &kvtest.Options{Nodes: nodes}, func(t *testing.T, c *kvtest.Cluster) {
+					expiry := beginWithSiblings(t, c)
+					time.Sleep(time.Until(expiry) - 20*time.Millisecond)
+					renew := func() {
+						_, err := db(c, 0).Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
+							time.Sleep(time.Until(expiry) + 20*time.Millisecond)
+							return it.Value, nil
+						}, anHour)
+						assert.NoError(t, err)
+					}
+					var seen kvstore.Item
+					meanwhile(renew, 21*time.Millisecond, func() { seen = read(t, db(c, 1)) })
+					get(t, db(c, 2), "key", string(seen.Value))
+				})
+			})
+		}
+	}
+}
+
+// A Touch merges the siblings of a set. Its node's clock is behind that of a read which has left one of them out.
+func TestSimTouchRenewsNoSiblingThatAReadLeftOut(t *testing.T) {
+	for name, read := range readsOfKey {
+		t.Run(name, func(t *testing.T) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+				c.Skew(1, 400*time.Millisecond)
+				encodedSet := func(element string) string {
+					require.NoError(t, db(c, 0).Set(element).Add(ctx, element, kvstore.One))
+					it, err := db(c, 0).Get(ctx, element, kvstore.All)
+					require.NoError(t, err)
+					require.NoError(t, db(c, 0).Delete(ctx, element, kvstore.All))
+					return string(it.Value)
+				}
+				brief := encodedSet("brief")
+				put(t, db(c, 0), "key", encodedSet("lasting"), replacesNothing, kvstore.All)
+				put(t, db(c, 0), "key", brief, replacesNothing, kvstore.TTL(time.Second), kvstore.All)
+				require.Len(t, read(t, db(c, 1)).Siblings(), 2)
+				time.Sleep(610 * time.Millisecond)
+				require.Empty(t, read(t, db(c, 1)).Siblings())
+				require.NoError(t, db(c, 0).Touch(ctx, "key", time.Hour))
+				require.Equal(t, []string{"lasting"}, elements(t, db(c, 2).Set("key")))
+			})
+		})
+	}
+}
+
+func TestSimSiblingStaysExpiredAtASlowerClock(t *testing.T) {
+	for name, read := range readsOfKey {
+		t.Run(name, func(t *testing.T) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+				c.Skew(1, 400*time.Millisecond)
+				time.Sleep(time.Until(beginWithSiblings(t, c)) - 390*time.Millisecond)
+				require.Equal(t, "hidden", string(read(t, db(c, 1)).Value))
+				get(t, db(c, 0), "key", "hidden")
+				get(t, db(c, 2), "key", "hidden")
+			})
+		})
+	}
+}
+
+// A call with a ballot asks for no confirmation, so it has to remove the sibling.
+func TestSimSiblingThatABallotLeftOutStaysExpired(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		c.Skew(1, 400*time.Millisecond)
+		expiry := beginWithSiblings(t, c)
+		before := get(t, db(c, 0), "key", "shown")
+		time.Sleep(time.Until(expiry) - 390*time.Millisecond)
+		_, err := db(c, 1).Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
+			assert.Equal(t, "hidden", string(it.Value))
+			return nil, errDeclined
+		})
+		require.ErrorIs(t, err, errDeclined)
+		after := get(t, db(c, 0), "key", "hidden")
+		require.Equal(t, before.Version, after.Version)
+	})
+}
+
+func TestSimExpiredSiblingIsConfirmedWithoutABallot(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		expiry := beginWithSiblings(t, c)
+		before := ballots(c)
+		time.Sleep(time.Until(expiry))
+		get(t, db(c, 0), "key", "hidden")
+		require.Equal(t, before, ballots(c))
+	})
+}
