@@ -176,6 +176,20 @@ func TestExpiryOutlastsAWrongClock(t *testing.T) {
 	})
 }
 
+func TestExpiredKeysStayExpiredWhenTheClocksAreSetBack(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+		require.Equal(t, []string{"+OK", ":1", ":1"}, at[0].pipe("SET k 5 EX 10", "HSET h old 1", "EXPIRE h 10"))
+		time.Sleep(30 * time.Second)
+		require.Equal(t, []string{":0", ":0"}, at[0].pipe("EXISTS k", "HLEN h"))
+		for i := range c.Nodes() {
+			c.Skew(i, -time.Hour)
+		}
+		time.Sleep(3 * time.Second)
+		require.Equal(t, []string{":0", ":1", ":1", ":100"}, at[1].pipe("EXPIRE k 100", "INCR k", "EXPIRE k 100", "TTL k"))
+		require.Equal(t, []string{":1", ":1", ":-1"}, at[2].pipe("HSET h new 1", "HLEN h", "TTL h"))
+	})
+}
+
 func TestClusterAnswersWaitForNoMember(t *testing.T) {
 	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		require.Contains(t, at[0].do("CLUSTER INFO"), "cluster_size:3")

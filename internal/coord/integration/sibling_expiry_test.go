@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/vclock"
 )
 
 // readsOfKey holds each kind of majority read of "key".
@@ -68,27 +69,21 @@ func TestSimUpdateRenewsNoSiblingThatAReadLeftOut(t *testing.T) {
 	}
 }
 
-// A Touch merges the siblings of a set. Its node's clock is behind that of a read which has left one of them out.
+// A Touch merges the siblings of a counter. Its node's clock is behind that of a read which has left one of them out.
 func TestSimTouchRenewsNoSiblingThatAReadLeftOut(t *testing.T) {
 	for name, read := range readsOfKey {
 		t.Run(name, func(t *testing.T) {
 			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				c.Skew(1, 400*time.Millisecond)
-				encodedSet := func(element string) string {
-					require.NoError(t, db(c, 0).Set(element).Add(ctx, element, kvstore.One))
-					it, err := db(c, 0).Get(ctx, element, kvstore.All)
-					require.NoError(t, err)
-					require.NoError(t, db(c, 0).Delete(ctx, element, kvstore.All))
-					return string(it.Value)
-				}
-				brief := encodedSet("brief")
-				put(t, db(c, 0), "key", encodedSet("lasting"), replacesNothing, kvstore.All)
-				put(t, db(c, 0), "key", brief, replacesNothing, kvstore.TTL(time.Second), kvstore.All)
+				lasting := encodeCounter(t, vclock.History{}, vclock.Dot{Stamp: 1, Actor: 1 << 10}, 1)
+				brief := encodeCounter(t, vclock.History{}, vclock.Dot{Stamp: 1, Actor: 2 << 10}, 10)
+				put(t, db(c, 0), "key", string(lasting), replacesNothing, kvstore.All)
+				put(t, db(c, 0), "key", string(brief), replacesNothing, kvstore.TTL(time.Second), kvstore.All)
 				require.Len(t, read(t, db(c, 1)).Siblings(), 2)
 				time.Sleep(610 * time.Millisecond)
 				require.Empty(t, read(t, db(c, 1)).Siblings())
 				require.NoError(t, db(c, 0).Touch(ctx, "key", time.Hour))
-				require.Equal(t, []string{"lasting"}, elements(t, db(c, 2).Set("key")))
+				require.EqualValues(t, 1, sim.ReadCounter(t, db(c, 2).Counter("key")))
 			})
 		})
 	}
