@@ -2,6 +2,7 @@ package typed
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json/jsontext"
 	jsonv2 "encoding/json/v2"
 	"errors"
@@ -90,7 +91,7 @@ func (c jsonCodec[T]) findUnknownFields(stored, known []byte) (*part, error) {
 			return nil, err
 		}
 	}
-	f.addParts(root, nil)
+	f.addParts(root, nil, nil)
 
 	// An UnmarshalJSON method may read a field that is never written, such as one with an earlier name.
 	var all []*part
@@ -109,13 +110,15 @@ func (c jsonCodec[T]) findUnknownFields(stored, known []byte) (*part, error) {
 	return root, nil
 }
 
-// addParts adds the parts below p. owner is the innermost Go type that is known to contain p.
-func (f *fieldFinder) addParts(p *part, owner reflect.Type) {
+// addParts adds the parts below p. owner is the innermost Go type that is known to contain p. declared is the
+// type that owner's declaration gives p, or nil.
+func (f *fieldFinder) addParts(p *part, owner, declared reflect.Type) {
 	if len(p.children) == 0 {
 		return
 	}
 	if len(p.types) > 0 {
 		owner = p.types[len(p.types)-1]
+		declared = owner
 	}
 	fields := p.known.fields()
 	// Package json matches a name in any letter case, if there is no exact match.
@@ -124,12 +127,18 @@ func (f *fieldFinder) addParts(p *part, owner reflect.Type) {
 	for i, n := range p.children {
 		child := &part{node: n, parent: p, types: f.types[n.offset]}
 		p.parts = append(p.parts, child)
+		var childType reflect.Type
+		mayBeOmitted := false
+		if len(child.types) == 0 {
+			// An UnmarshalJSON method hides which fields it has decoded, but most follow their type's declaration.
+			childType, mayBeOmitted = declaredChild(declared, n.name)
+		}
 		if p.isObject() {
 			child.known = fields[n.name]
 			if child.known == nil {
 				child.known = respelled[strings.ToLower(n.name)]
 			}
-			child.unknown = child.known == nil && len(child.types) == 0
+			child.unknown = child.known == nil && len(child.types) == 0 && !mayBeOmitted
 		} else if len(elements) > 0 {
 			// If decoding has dropped elements, any other one shows which fields are known.
 			child.known = elements[min(i, len(elements)-1)]
@@ -138,9 +147,31 @@ func (f *fieldFinder) addParts(p *part, owner reflect.Type) {
 			id := fieldID{owner, n.name}
 			f.unknown[id] = append(f.unknown[id], child)
 		} else {
-			f.addParts(child, owner)
+			f.addParts(child, owner, childType)
 		}
 	}
+}
+
+// declaredChild returns the type of t's elements, or of its field with the given JSON name, or nil. It also reports
+// whether that field's tag lets the encoder omit it.
+func declaredChild(t reflect.Type, name string) (child reflect.Type, mayBeOmitted bool) {
+	if t == nil {
+		return nil, false
+	}
+	switch t.Kind() {
+	case reflect.Pointer:
+		return declaredChild(t.Elem(), name)
+	case reflect.Slice, reflect.Array, reflect.Map:
+		return t.Elem(), false
+	case reflect.Struct:
+		for _, field := range reflect.VisibleFields(t) {
+			tag := strings.Split(field.Tag.Get("json"), ",")
+			if field.IsExported() && strings.EqualFold(cmp.Or(tag[0], field.Name), name) {
+				return field.Type, slices.Contains(tag[1:], "omitempty") || slices.Contains(tag[1:], "omitzero")
+			}
+		}
+	}
+	return nil, false
 }
 
 func (p *part) setFirstUnknown() {

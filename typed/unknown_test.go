@@ -94,6 +94,30 @@ func TestEmbeddedFieldLetsAnElementChange(t *testing.T) {
 	checkUpdate(t, `[{"ID":1, "X":1}]`, `[{"ID":2,"X":1}]`, func(lines *[]openLine) { (*lines)[0].ID = 2 })
 }
 
+// A session is decoded by a method, which drops its token once it has ended.
+type session struct {
+	Token string `json:"token,omitempty"`
+	Ended bool   `json:",omitzero"`
+	Lines []line `json:",omitempty"`
+}
+
+func (s *session) UnmarshalJSON(b []byte) error {
+	type plain session
+	err := json.Unmarshal(b, (*plain)(s))
+	if s.Ended {
+		s.Token = ""
+	}
+	return err
+}
+
+func TestOmittedFieldOfAnUnmarshalerIsKnown(t *testing.T) {
+	checkUpdate(t, `[{"token":"a","Ended":false}]`, `[{"token":"b"}]`, func(s *[]session) { (*s)[0].Token = "b" })
+	checkUpdate(t, `{"Lines":[{"ID":1,"Note":""}]}`, `{"Lines":[{"ID":2}]}`, func(s *session) { s.Lines[0].ID = 2 })
+	checkUpdate(t, `{"token":"a","Ended":true,"X":1}`, `{"Ended":true,"X":1}`, func(*session) {})
+	checkUpdate(t, `{"token":"a","Ended":true}`, `{}`, func(s *session) { s.Ended = false })
+	checkUpdate(t, `{"Lines":[{"ID":1,"X":0}]}`, "/Lines/0/X", func(s *session) { s.Lines[0].ID = 2 })
+}
+
 // A renamed reads its field under an earlier name too, and cannot be encoded without a name.
 type renamed struct{ Name string }
 
