@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -134,7 +135,9 @@ func hasConsulFields(fields map[string][]byte) bool {
 			return false
 		}
 	}
-	return fields["value"] != nil && fields["flags"] != nil
+	// Consul's flags are always a number.
+	_, err := strconv.ParseFloat(strings.Trim(string(fields["flags"]), `"`), 64)
+	return fields["value"] != nil && err == nil
 }
 
 func isConsulValue(raw []byte) bool { return string(raw) == "null" || isBase64String(raw) }

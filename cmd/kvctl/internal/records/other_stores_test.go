@@ -33,6 +33,8 @@ func TestSimilarFilesAreNotTakenForOtherStores(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"key":"a","flags":0,"value":"true"}` + "\n" + `{"key":"b","flags":0,"value":"no"}`: "a=true b=no",
 		`{"key":"a","flags":0,"value":"true","owner":"ann"}`:                                 "a=true",
+		`{"key":"a","flags":["beta"],"value":"true"}`:                                        "a=true",
+		`{"key":"a","flags":"ro","value":"blue"}`:                                            "a=blue",
 		`{"key":"a","value":"true","base64":false}`:                                          "a=true",
 		`{"value":{"S":"x"},"key":"a"}`:                                                      `a={"S":"x"}`,
 		`{"id":"a","value":{"S":"x"}}`:                                                       "!1",
