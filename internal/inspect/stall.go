@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/monitor/condition"
+	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 )
 
@@ -46,8 +48,12 @@ func (in *Inspector) explainSilence(status *MemberStatus, memberID string) {
 	}
 }
 
-// refusalSummary tells a report of a disk error from one of a stall.
-const refusalSummary = "its disk refuses writes"
+const (
+	// refusalSummary ends the summary of every report of a disk error, and tells it from one of a stall.
+	refusalSummary = "its disk refuses writes"
+	// faultSummary is for an error that more space would not end.
+	faultSummary = "it has space, but " + refusalSummary
+)
 
 // refusalReports returns the error for which this node refuses writes. It is relayed like a stall report.
 func (in *Inspector) refusalReports() []condition.Condition {
@@ -55,7 +61,11 @@ func (in *Inspector) refusalReports() []condition.Condition {
 	if cause == nil || !in.isDiskFullOrFailed() {
 		return nil
 	}
-	return []condition.Condition{condition.NewUnlogged(stallReportName, refusalSummary, cause).WithUrgency(condition.Listed)}
+	summary := refusalSummary
+	if !errors.Is(cause, lsm.ErrNoSpace) && !in.store.RecentlyRanOutOfSpace() {
+		summary = faultSummary
+	}
+	return []condition.Condition{condition.NewUnlogged(stallReportName, summary, cause).WithUrgency(condition.Listed)}
 }
 
 // WriteError returns the latest error of this node's disk that has prevented a write, or nil.
@@ -66,6 +76,10 @@ func (in *Inspector) WriteError() error {
 
 // RefineAdvice merges a member's own report into the advice of its problem "no-writes".
 func RefineAdvice(problem, report condition.Condition) error {
+	if strings.HasSuffix(report.Summary, faultSummary) {
+		return fmt.Errorf("%s takes no writes. The cause: %w. If that names no remedy, check its disk. "+
+			"Its log says whether it needs a restart", problem.Member, report.Advice)
+	}
 	if strings.HasSuffix(report.Summary, refusalSummary) {
 		return fmt.Errorf("%w. The cause: %w", problem.Advice, report.Advice)
 	}

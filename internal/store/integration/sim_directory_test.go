@@ -38,6 +38,11 @@ func TestSimDirectoryIsMoved(t *testing.T) {
 				status, err := db.Status(ctx)
 				require.NoError(c.T, err)
 				require.Contains(c.T, fmt.Sprint(status), "the directory was moved")
+				for i := range nodes {
+					advice := sim.Status(c, i).Advice
+					require.Regexp(c.T, `n0 takes no writes\. The cause: [^.]*the directory was moved`, advice)
+					require.NotContains(c.T, advice, "make space")
+				}
 				sim.RequireTestValue(c, 0, "before", 1)
 
 				require.NoError(c.T, disk.Rename("/moved", "/node"))
