@@ -15,6 +15,8 @@ import (
 type ScannedRecord struct {
 	Key string
 	replica.Record
+	// AsOfMillis is the Unix time by which to check the record's expiry, or 0 for the current time.
+	AsOfMillis int64
 }
 
 var scannedSlices run.SlicePool[ScannedRecord]

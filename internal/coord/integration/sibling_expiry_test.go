@@ -3,6 +3,7 @@
 package integration_test
 
 import (
+	"sync"
 	"testing"
 	"time"
 
@@ -128,4 +129,51 @@ func TestSimExpiredSiblingIsConfirmedWithoutABallot(t *testing.T) {
 		get(t, db(c, 0), "key", "hidden")
 		require.Equal(t, before, ballots(c))
 	})
+}
+
+func distant(int, int) time.Duration { return 10 * time.Millisecond }
+
+// The key changes between every read and its confirmation. A ballot for each read would make the puts fail.
+func TestSimReadsOfExpiringSiblingsDisturbNoCausalPuts(t *testing.T) {
+	for _, name := range []string{"Get", "GetMany", "Scan"} {
+		t.Run(name, func(t *testing.T) {
+			sim.RunWhenReady(t, &kvtest.Options{Distance: distant}, func(t *testing.T, c *kvtest.Cluster) {
+				put(t, db(c, 0), "key", "lasting", replacesNothing, kvstore.All)
+				before := ballots(c)
+				end := time.Now().Add(2 * time.Second)
+				var callers sync.WaitGroup
+				for i := range 3 {
+					callers.Go(func() {
+						for time.Now().Before(end) {
+							_, err := db(c, i).Put(ctx, "key", []byte("brief"), replacesNothing, kvstore.TTL(300*time.Millisecond))
+							assert.NoError(t, err)
+							time.Sleep(20 * time.Millisecond)
+						}
+					})
+					callers.Go(func() {
+						for time.Now().Before(end) {
+							readsOfKey[name](t, db(c, i))
+						}
+					})
+				}
+				callers.Wait()
+				require.Equal(t, before, ballots(c))
+			})
+		})
+	}
+}
+
+// The second sibling expires while the owners confirm the expiry of the first.
+func TestSimScanLeavesOutOnlyConfirmedSiblings(t *testing.T) {
+	for gap := 5 * time.Millisecond; gap < 100*time.Millisecond; gap += 10 * time.Millisecond {
+		sim.RunWhenReady(t, &kvtest.Options{Distance: distant}, func(t *testing.T, c *kvtest.Cluster) {
+			c.Skew(1, 400*time.Millisecond)
+			expiry := beginWithSiblings(t, c)
+			put(t, db(c, 0), "key", "second", replacesNothing, kvstore.ExpiresAt(expiry.Add(gap)), kvstore.All)
+			time.Sleep(time.Until(expiry) - 400*time.Millisecond)
+			if seen := readsOfKey["Scan"](t, db(c, 1)); string(seen.Value) == "hidden" {
+				get(t, db(c, 0), "key", "hidden")
+			}
+		})
+	}
 }
