@@ -70,6 +70,20 @@ func TestSimUpdateRenewsNoSiblingThatAReadLeftOut(t *testing.T) {
 	}
 }
 
+func TestSimCausalUpdateRenewsNoValueThatExpiresMeanwhile(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		expiry := beginWithSiblings(t, c)
+		time.Sleep(time.Until(expiry) - 20*time.Millisecond)
+		_, err := db(c, 0).Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
+			time.Sleep(time.Until(expiry) + 20*time.Millisecond)
+			get(t, db(c, 1), "key", "hidden")
+			return it.Value, nil
+		}, anHour, kvstore.One)
+		require.NoError(t, err)
+		get(t, db(c, 0), "key", "hidden")
+	})
+}
+
 // A Touch merges the siblings of a counter. Its node's clock is behind that of a read which has left one of them out.
 func TestSimTouchRenewsNoSiblingThatAReadLeftOut(t *testing.T) {
 	for name, read := range readsOfKey {
