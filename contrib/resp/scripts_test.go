@@ -13,6 +13,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
 )
 
 var (
@@ -153,7 +156,15 @@ func TestAScriptThatRunsOutOfTimeIsBlamed(t *testing.T) {
 }
 
 func TestAStepCostsWhatItsCommandsDo(t *testing.T) {
-	c := dial(t, single(t, nil).Addr())
+	// In real time, a long transaction may count as slow, and then allocates a report for each of its commands.
+	sim.Run(t, 1, &kvtest.Options{Nodes: 1}, func(c *kvtest.Cluster) {
+		w, stop := connect(c.T, c.Node(0).DB())
+		defer stop()
+		checkStepCosts(c.T, w)
+	})
+}
+
+func checkStepCosts(t testing.TB, c *wire) {
 	for name, forms := range map[string][]string{
 		"a hash":   {"HSET k a# x", "HINCRBY k b# 1", "HGET k a#", "HDEL k b#", "HLEN k", "EXPIRE k 100#", "EXISTS k"},
 		"a set":    {"SADD k a#", "SADD k b#", "SISMEMBER k a#", "SREM k b#", "SCARD k", "EXPIRE k 100#", "EXISTS k"},
