@@ -65,6 +65,8 @@ type holdTable struct {
 	keys atomic.Int64
 	// writing counts the commands outside holds that are writing a key of each slot.
 	writing [writeSlots]atomic.Int32
+	// reading counts the multi-key commands that have met a hold, and are reading a key of each slot.
+	reading [writeSlots]atomic.Int32
 	// written is when the last write in each slot ended, as a duration since created.
 	written [writeSlots]atomic.Int64
 
@@ -139,8 +141,11 @@ func (t *holdTable) isHeldLocked(u keyUse) bool {
 }
 
 func (t *holdTable) conflictsLocked(u keyUse) bool {
+	if u.writes() {
+		return t.isHeldLocked(u) || t.reading[u.slot()].Load() > 0
+	}
 	// Holds share the keys that they read. If such keys could change, two pipelines might see the changes in opposite orders.
-	return t.isHeldLocked(u) || (!u.writes() && t.writing[u.slot()].Load() > 0)
+	return t.isHeldLocked(u) || t.writing[u.slot()].Load() > 0
 }
 
 // renew starts a hold's lease again.
@@ -195,6 +200,19 @@ func (t *holdTable) endWrites(uses []keyUse) {
 	for _, u := range uses {
 		t.recordWrite(u, now)
 		t.writing[u.slot()].Add(-1)
+	}
+}
+
+// beginReads keeps new holds from writing the keys until endReads.
+func (t *holdTable) beginReads(uses []keyUse) {
+	for _, u := range uses {
+		t.reading[u.slot()].Add(1)
+	}
+}
+
+func (t *holdTable) endReads(uses []keyUse) {
+	for _, u := range uses {
+		t.reading[u.slot()].Add(-1)
 	}
 }
 

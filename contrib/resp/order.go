@@ -14,6 +14,7 @@ import (
 //
 //   - A command on a key that the pipeline writes runs as usual, but gets its reply only after the hold has ended.
 //   - A write of a key that the pipeline reads begins only after the hold has ended.
+//   - A command that reads several keys, one of which the pipeline writes, also runs after the hold has ended.
 //
 // To those clients, the pipeline thus takes effect at one instant. It waits for no other hold while it has one.
 
@@ -153,8 +154,36 @@ func (r *request) runAloneBesideHolds() {
 		for _, key := range r.keys() {
 			keys = append(keys, useOf(string(key), r.writes()))
 		}
-		r.runBesideHolds([]*request{r}, keys, run)
+		if len(keys) > 1 && !r.writes() {
+			r.readBetweenHolds(keys, run)
+		} else {
+			r.runBesideHolds([]*request{r}, keys, run)
+		}
 	}
+}
+
+// readBetweenHolds calls run, which executes a command that reads several keys. Delaying its reply would not be enough,
+// because the reply itself could show a pipeline's later write without an earlier one.
+func (r *request) readBetweenHolds(keys []keyUse, run func()) {
+	h := r.server.holder
+	rs := []*request{r}
+	writers := func() []*hold { return h.table.holdsWith(keys, keyUse.asWrite) }
+	if h.peers.isIntroduced() && writers() == nil {
+		run()
+		if r.err != nil || writers() == nil {
+			return
+		}
+		forgetReplies(rs)
+	}
+	// New holds are kept away, or a stream of pipelines could disturb every attempt.
+	h.table.beginReads(keys)
+	defer h.table.endReads(keys)
+	ctx := r.server.commandContext()
+	if !h.peers.awaitIntroduction(ctx) || !awaitEnd(ctx, writers()) {
+		r.failHeld(rs, false)
+		return
+	}
+	run()
 }
 
 // runBesideHolds calls run, which executes requests that have no hold, and waits as the holds on their keys demand. The

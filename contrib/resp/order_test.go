@@ -73,6 +73,42 @@ func TestPipelinedWritesAreSeenInOrder(t *testing.T) {
 	withEachResolver(t, func(t testing.TB, _ *kvtest.Cluster, at []*wire) { checkAnnouncements(t, at...) })
 }
 
+func TestCommandsThatReadSeveralKeysSeePipelinesInOrder(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
+		// The first key is written last, because its other commands come first.
+		lines := append(slices.Repeat([]string{"STRLEN order"}, 10), "SET order 777", "SET ready 777")
+		for line, overtaken := range map[string]string{"MGET ready order": `\$777 nil`, "EXISTS ready ready order": "^:2$"} {
+			for round := range 30 {
+				at[0].do("DEL ready order")
+				at[0].Write(encode(lines...))
+				time.Sleep(time.Duration(round) * 500 * time.Microsecond)
+				require.NotRegexp(t, overtaken, at[1+round%2].do(line))
+				for range lines {
+					require.NotRegexp(t, "^-", at[0].reply())
+				}
+			}
+		}
+	})
+}
+
+func TestStreamOfPipelinesDoesNotStarveMGET(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+		var done atomic.Bool
+		together(at, func(i int, w *wire) {
+			for i > 0 && !done.Load() {
+				assert.NotRegexp(t, "-[A-Z]", w.pipe(numbered(fmt.Sprint("SET ", i, ":%d v"), 3)...))
+			}
+			for n := 0; i == 0 && n < 20; n++ {
+				began := time.Now()
+				assert.Regexp(t, `^\*2`, w.do("MGET 1:1 2:1"))
+				assert.Less(t, time.Since(began), holdTimeout)
+			}
+			done.Store(true)
+		})
+		require.Zero(t, holderOf(c.Node(0)).table.reading[useOf("1:1", false).slot()].Load())
+	})
+}
+
 func TestServersOfOneNodeShareHolds(t *testing.T) {
 	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		second, stop := connect(t, c.Node(0).DB())
