@@ -12,6 +12,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"strings"
 	"testing"
 	"time"
 
@@ -327,6 +328,14 @@ func TestADataCentreIsReadyOnceItHasOwners(t *testing.T) {
 			o.DataCenter = "west"
 		}
 		w.start(3, 4, 5)
+		w.await("the advice", time.Minute, func() bool { return strings.Contains(w.advice(), "has only standbys") })
+		weights := map[string]float64{}
+		for i := 3; i < 6; i++ {
+			weights[w.Node(i).DB().Settings().NodeID] = 1
+		}
+		for _, err := range w.Node(0).DB().Change(w.ctx, kvstore.Change{Weights: weights}) {
+			w.NoError(err)
+		}
 		for i := 3; i < 6; i++ {
 			w.await("health", 2*time.Minute, func() bool { return w.Node(i).DB().Health(w.ctx) == nil })
 		}
