@@ -10,9 +10,9 @@ import (
 	"io"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
-	"strings"
 	"testing"
 	"time"
 
@@ -331,7 +331,7 @@ func TestADataCentreIsReadyOnceItHasOwners(t *testing.T) {
 		w.await("the advice", time.Minute, func() bool { return strings.Contains(w.advice(), "has only standbys") })
 		weights := map[string]float64{}
 		for i := 3; i < 6; i++ {
-			weights[w.Node(i).DB().Settings().NodeID] = 1
+			weights[w.Node(i).ID()] = 1
 		}
 		for _, err := range w.Node(0).DB().Change(w.ctx, kvstore.Change{Weights: weights}) {
 			w.NoError(err)
