@@ -4,6 +4,7 @@ package integration_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -41,8 +43,13 @@ func TestSimListing(t *testing.T) {
 		t, db, g := c.T.(*testing.T), c.Node(0).DB(), kvstore.Group("a")
 		names := fill(t, db, g, 250)
 		fill(t, db, "a/b", 3)
-		_, err := db.Put(ctx, g.Key("name0")+"x", nil)
-		require.NoError(t, err)
+		// Put refuses an extended key, but earlier releases have stored such keys.
+		extended := g.Key("name0") + "x"
+		stamp := probe.HighestTimestampSeen(db, db) + 1
+		for _, owner := range sim.OwnerIDsFunc(c)(extended) {
+			i := slices.IndexFunc(c.Nodes(), func(n *kvtest.Node) bool { return n.ID() == owner })
+			require.NoError(t, probe.StoreLocally(c.Node(i).DB(), extended, nil, stamp))
+		}
 		for _, kv := range []kvstore.KV{db, c.Node(4), c.Client(nil)} {
 			all := list(t, kv, g)
 			require.ElementsMatch(t, names, all)
