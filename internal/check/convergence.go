@@ -13,6 +13,8 @@ type StoredRecord struct {
 	Dot vclock.Dot
 	// Tombstone is true for a last-writer-wins or Paxos delete, which tombstone GC may purge.
 	Tombstone bool
+	// OnlyDeletes is set for a causal record without a value, which each owner also purges in its own time.
+	OnlyDeletes bool
 	// Bytes encodes the whole record. Two records are equal if and only if their Bytes are.
 	Bytes string
 }
@@ -83,7 +85,7 @@ func ConvergenceViolations(nodes []NodeContents, owners func(key string) []strin
 // bytesUnlessTombstone returns the contents that must be equal at all owners. A tombstone compares equal to a missing
 // record.
 func (h StoredRecord) bytesUnlessTombstone() string {
-	if h.Tombstone {
+	if h.Tombstone || h.OnlyDeletes {
 		return ""
 	}
 	return h.Bytes
