@@ -92,11 +92,6 @@ func (s state) step(o *op) (next []state) {
 		next = append(next, s)
 	}
 	s.now = max(s.now, o.start)
-	if o.mayMissSibling && s.fitsWithoutSibling(o) {
-		told := s.witnessedBy(o.mark)
-		told.unchanged.sure &^= o.mark // A condition on its version may fail at a node that still finds the sibling.
-		next = append(next, told)
-	}
 	for _, aged := range s.aged(o.end) {
 		next = append(next, aged.applyOrPreview(o)...)
 	}

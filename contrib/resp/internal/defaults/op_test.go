@@ -40,8 +40,6 @@ type op struct {
 	// The remaining fields are set only by excuses, the allowed exceptions to linearizability.
 	half   half
 	spares []string // the values that a plain write may leave standing
-	// mayMissSibling lets the op treat a sibling as expired although later ops still find it.
-	mayMissSibling bool
 	// mayPreview lists the causal writes that a read may return although they are ordered after it.
 	mayPreview []*op
 	// excuses accept a read in a state that does not match its result. Such a read leaves the key's state
