@@ -256,6 +256,7 @@ func (o *Options) rebalancingConfig(dir string, userOptions *Options) move.Confi
 	return move.Config{
 		Options:        move.Options{Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight, N: userOptions.N},
 		BytesPerSecond: o.MoveBytesPerSecond,
+		MemoryBytes:    o.MemoryBytes - o.archiveMemoryBytes(),
 		Policy:         o.ownerPolicy(),
 		StopWithin:     o.StopWithin,
 		FreeBytes:      func() (int64, error) { return o.FS.Free(dir) },

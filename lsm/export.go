@@ -105,8 +105,23 @@ func (f *tableFile) exportBlocks(dst []byte, lo, hi uint64, limit int) (_ []byte
 	if err != nil {
 		return dst, hi, err
 	}
+	if limit > wholeExportBytes {
+		f.t.pacer.exports.Add(1)
+		defer f.t.pacer.exports.Add(-1)
+		o.Reader = o.WithFile(exportedFile{o.file.file, &f.t.pacer, f.Cold})
+	}
 	dst, end, err = o.ExportBlocks(dst, lo, hi, limit)
 	return dst, end, errors.Join(f.noteReadError(err), o.release())
+}
+
+// Actors returns the actor dictionary of the first table that the blocks come from, or nil if they are malformed. An
+// [Intake] stores consecutive Blocks most cheaply if their dictionaries are equal.
+func (b Blocks) Actors() []uint64 {
+	e, _, err := table.DecodeExportedBlocks(b.Encoded)
+	if err != nil {
+		return nil
+	}
+	return e.Actors()
 }
 
 // Records iterates over the records in the blocks with tokens from Lo to Hi. They are sorted only within each

@@ -40,6 +40,16 @@ type Pull struct {
 	Have []byte
 	// Blocks allows the reply to contain raw SSTable blocks.
 	Blocks bool
+	// WantsLimits asks the owner to state its PullLimits.
+	WantsLimits bool
+}
+
+// PullLimits are the sizes that an owner can serve to one requester.
+type PullLimits struct {
+	// PageBytes is the size of the largest page.
+	PageBytes uint64
+	// WindowBytes is the combined size of the pages that may be requested at once.
+	WindowBytes uint64
 }
 
 const (
@@ -49,11 +59,19 @@ const (
 	// blocksToken and blocksFormat are that entry's token and fingerprint.
 	blocksToken  = math.MaxUint64
 	blocksFormat = 1
+	// Pull.WantsLimits is a similar entry, which precedes that one. An owner that does not know it matches no record
+	// with it.
+	limitsFormat = 2
+	// pulledLimitsSize is the size of the limits in a Pulled, including the zero that introduces them.
+	pulledLimitsSize = 4 * 8
 )
 
 // Append encodes the message.
 func (q *Pull) Append(dst []byte) []byte {
 	dst = append(appendUint64s(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.Promise, q.Bytes, q.Largest), q.Have...)
+	if q.WantsLimits {
+		dst = appendUint64s(dst, blocksToken, limitsFormat)
+	}
 	if q.Blocks {
 		dst = appendUint64s(dst, blocksToken, blocksFormat)
 	}
@@ -77,11 +95,18 @@ func DecodePull(encodedPageRequest []byte) (Pull, error) {
 		Largest: uint64At(encodedPageRequest, 8),
 		Have:    encodedPageRequest[pullHeaderSize:],
 	}
-	if n := len(q.Have) - haveEntrySize; n >= 0 && uint64At(q.Have[n:], 0) == blocksToken && uint64At(q.Have[n:], 1) == blocksFormat {
-		q.Have = q.Have[:n]
-		q.Blocks = true
-	}
+	q.Have, q.Blocks = cutDummyEntry(q.Have, blocksFormat)
+	q.Have, q.WantsLimits = cutDummyEntry(q.Have, limitsFormat)
 	return q, nil
+}
+
+// cutDummyEntry removes the last entry of have if it is the dummy entry with the given fingerprint.
+func cutDummyEntry(have []byte, format uint64) (rest []byte, found bool) {
+	n := len(have) - haveEntrySize
+	if n < 0 || uint64At(have[n:], 0) != blocksToken || uint64At(have[n:], 1) != format {
+		return have, false
+	}
+	return have[:n], true
 }
 
 // AppendHave adds a record to the list of records that the requester already has (Pull.Have), so that the owner
@@ -117,7 +142,7 @@ func (r *KeyRecord) fingerprint() uint64 {
 // A Pulled is the reply to a Pull. It holds one page of records. The encoding is, with sizes in bytes:
 //
 //	reply head | end 8 | promised 8 | recorded 8 | pause 8, nanoseconds | count 8 | record*, as in a Batch
-//	| [length 8 | blocks]
+//	| [0 8 | page 8 | window 8 | served 8, nanoseconds] | [length 8 | blocks]
 type Pulled struct {
 	Reply
 	// End is the last token that the page covers.
@@ -130,6 +155,10 @@ type Pulled struct {
 	// Blocks holds raw SSTable blocks, encoded as an lsm.Blocks, if the request allowed them. They contain no write
 	// newer than the tombstone GC horizon. The receiver must merge Blocks and Records to get the owner's data.
 	Blocks []byte
+	// Limits and Served are zero unless the request has WantsLimits, and the owner knows that field. Served is how long
+	// the request was at the owner.
+	Limits PullLimits
+	Served time.Duration
 }
 
 // AppendHead encodes the header of the page. The caller must append recordCount records after it.
@@ -139,6 +168,11 @@ func (p *Pulled) AppendHead(dst []byte, recordCount int) []byte {
 
 // AppendPulled appends one record to a page whose header was written by Pulled.AppendHead.
 func AppendPulled(page []byte, r *KeyRecord) []byte { return appendKeyRecord(page, r) }
+
+// AppendLimits encodes Limits and Served, which follow the records if the request has WantsLimits.
+func (p *Pulled) AppendLimits(dst []byte) []byte {
+	return appendUint64s(dst, 0, p.Limits.PageBytes, p.Limits.WindowBytes, uint64(p.Served))
+}
 
 // AppendBlocksHead encodes the length prefix of Blocks, which follows the records. Blocks must not be empty.
 func (p *Pulled) AppendBlocksHead(dst []byte) []byte {
@@ -153,6 +187,11 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 	}
 	p := Pulled{Reply: head, End: uint64At(b, 0), Horizon: Horizon{uint64At(b, 1), uint64At(b, 2)}, Pause: time.Duration(uint64At(b, 3))}
 	p.Records, b, err = decodeKeyRecordsInto(records, b[5*8:], int(uint64At(b, 4)))
+	if len(b) >= pulledLimitsSize && uint64At(b, 0) == 0 {
+		p.Limits = PullLimits{PageBytes: uint64At(b, 1), WindowBytes: uint64At(b, 2)}
+		p.Served = time.Duration(uint64At(b, 3))
+		b = b[pulledLimitsSize:]
+	}
 	if len(b) > 8 && uint64At(b, 0) == uint64(len(b)-8) {
 		p.Blocks = b[8:]
 		b = nil

@@ -18,6 +18,8 @@ type memConn struct {
 	// number is a sequence number that orders connections reproducibly.
 	number uint64
 	remote atomic.Pointer[Identity]
+	// isAccepted is set if the other end has dialed.
+	isAccepted bool
 
 	mu sync.Mutex // guards the fields below
 	// peer is the other end of the connection. It is nil until the dial is accepted.
@@ -85,6 +87,13 @@ func (c *memConn) Remote() Identity {
 	return Identity{}
 }
 
+func (c *memConn) queueBytes() int {
+	if c.isAccepted && c.Remote().Role == RoleNode {
+		return c.e.cfg.Limits.replyQueueBytes()
+	}
+	return c.e.cfg.Limits.queueBytes()
+}
+
 func (c *memConn) Send(head, body []byte) error {
 	l := &c.e.cfg.Limits
 	size := len(head) + len(body)
@@ -100,7 +109,7 @@ func (c *memConn) Send(head, body []byte) error {
 		}
 		return ErrDown
 	}
-	if c.inFlightBytes > 0 && c.inFlightBytes+size > l.queueBytes() {
+	if c.inFlightBytes > 0 && c.inFlightBytes+size > c.queueBytes() {
 		c.mu.Unlock()
 		return ErrBusy
 	}

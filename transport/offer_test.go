@@ -29,7 +29,7 @@ func TestClientsShareTheirQueues(t *testing.T) {
 	var outs []*frameWriter
 	for _, want := range []error{nil, nil, nil, ErrBusy} {
 		o := unread()
-		o.applyClientLimits(&Limits{}, &shared)
+		o.applyLimits(&Limits{}, &shared)
 		require.Equal(t, want, o.trySend(nil, value))
 		outs = append(outs, o)
 	}
@@ -46,7 +46,7 @@ func TestOneReplyMayExceedTheSharedQueues(t *testing.T) {
 	var shared atomic.Int64
 	size := int(buffers.Bound(allClientsQueueBytes)) + 1
 	o := unread()
-	o.applyClientLimits(&Limits{}, &shared)
+	o.applyLimits(&Limits{}, &shared)
 	require.False(t, o.isQueueFullLocked(size, true))
 	shared.Store(1)
 	require.True(t, o.isQueueFullLocked(size, true), "another client's replies wait")

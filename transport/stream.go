@@ -181,10 +181,13 @@ func (e *streamEndpoint) serveAccepted(c *streamConn, nc net.Conn) {
 		e.unregisterConn(c)
 		return
 	}
-	if c.Remote().Role != RoleNode {
-		limits := e.cfg.Limits
+	limits := e.cfg.Limits
+	if c.Remote().Role == RoleNode {
+		limits.QueueBytes = limits.replyQueueBytes()
+		c.out.applyLimits(&limits, nil)
+	} else {
 		limits.QueueBytes = min(limits.queueBytes(), clientQueueBytes)
-		c.out.applyClientLimits(&limits, &e.queuedForClients)
+		c.out.applyLimits(&limits, &e.queuedForClients)
 	}
 	c.h = e.cfg.Accept()
 	c.closeAndNotify(c.serve(sc, true))

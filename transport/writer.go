@@ -81,9 +81,9 @@ func newFrameWriter(l *Limits, count *trafficCounters, g *writeCoalescer, onErro
 	return &frameWriter{limits: l, count: count, volume: new(byteCounters), coalescer: g, onError: onError, wake: make(chan struct{}, 1)}
 }
 
-// applyClientLimits switches to the queue limits for clients. It must be called before start, and may run
+// applyLimits switches to the queue limits for an accepted connection. It must be called before start, and may run
 // concurrently with close.
-func (w *frameWriter) applyClientLimits(l *Limits, allClientsQueued *atomic.Int64) {
+func (w *frameWriter) applyLimits(l *Limits, allClientsQueued *atomic.Int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.limits = l

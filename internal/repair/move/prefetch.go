@@ -20,12 +20,8 @@ import (
 const (
 	// minPagesInFlight is the lower bound of the adaptive number of pages that are fetched concurrently.
 	minPagesInFlight = 4
-	// windowBytes limits the combined size of the pages that are fetched concurrently. The more pages, the smaller
-	// each is.
-	windowBytes = 8 << 20
-	// maxReservedBytes limits the total size of the pages that are requested but not yet stored. Too many pages
-	// would overflow the sending node's queue, and that node would close the connection.
-	maxReservedBytes = 12 << 20
+	// minLargePagesPerSecond keeps large pages from turning a limited rate into bursts.
+	minLargePagesPerSecond = 16
 	// prefetchRecordBytes is the size up to which a single record is always prefetched, even if it exceeds the
 	// requested page size.
 	prefetchRecordBytes = 256 << 10
@@ -51,6 +47,9 @@ type pagePrefetcher struct {
 	reserved uint64
 	window   pace.InFlightWindow
 	density  tokenDensityEstimator
+	// gauges maps the UID of each source that has replied to what is known of it.
+	gauges map[uint64]sourceGauge
+	turns  sourceTurns
 	// failed is the first error that caused a partition to be skipped.
 	failed error
 }
@@ -82,6 +81,7 @@ type fetchResult struct {
 // newPrefetcher returns a prefetcher that resumes each partition at its cursor. The caller must close it.
 func (x *partitionStreamer) newPrefetcher(partitions ring.Set) *pagePrefetcher {
 	f := &pagePrefetcher{partitionStreamer: x, returned: maps.Clone(x.cursors), window: pace.NewInFlightWindow(minPagesInFlight)}
+	f.gauges = map[uint64]sourceGauge{}
 	f.ctx, f.cancel = context.WithCancel(x.mover.life.Context())
 	for _, n := range partitions.List() {
 		p := int(n)
@@ -110,7 +110,7 @@ func (f *pagePrefetcher) next() *streamedPage {
 	if !head.discarded && errs.IsAny(got.err, errs.Overloaded) {
 		// Overloaded means either that the sender was busy, or that a record exceeded the size limit for
 		// prefetching. One retry without that limit handles both cases.
-		got = f.fetchRange(f.requestFor(head))
+		got = f.fetchRange(f.requestFor(head, f.planFor(head.partition)))
 	}
 	f.queue = f.queue[1:]
 	f.reserved -= head.reserved
@@ -138,7 +138,7 @@ func (f *pagePrefetcher) next() *streamedPage {
 		}
 		f.queue = slices.Insert(f.queue, 0, rest)
 	}
-	f.density.addPageSample(pg.after.next-head.lo, uint64(pg.bytes), f.requestFor(head).bytes, short && got.rest == nil)
+	f.learnFrom(pg, head, short && got.rest == nil)
 	if before, ok := f.returned[pg.partition]; ok {
 		h := &pg.after.horizon
 		h.Promised = max(h.Promised, before.horizon.Promised)
@@ -146,6 +146,22 @@ func (f *pagePrefetcher) next() *streamedPage {
 	}
 	f.returned[pg.partition] = pg.after
 	return pg
+}
+
+// learnFrom updates the estimates with pg, the first page of pc.
+func (f *pagePrefetcher) learnFrom(pg *streamedPage, pc *pendingTokenRange, endedEarly bool) {
+	if pg.requested > basePageBytes {
+		// A large page often ends with its table, which says nothing about the next one.
+		f.density.addPageSample(pg.after.next-pc.lo, uint64(pg.bytes), pg.requested, false)
+	} else {
+		f.density.addPageSample(pg.after.next-pc.lo, uint64(pg.bytes), f.planFor(pc.partition).pageBytes, endedEarly)
+	}
+	for _, s := range pg.samples {
+		g := f.gauges[s.sourceUID]
+		g.add(s, f.mover.life.MaxRequest)
+		f.gauges[s.sourceUID] = g
+	}
+	f.turns.observe(pg)
 }
 
 // releasePageAndThrottle is called after a page is stored. It frees the page, adjusts the size and concurrency of later
@@ -173,17 +189,18 @@ func (f *pagePrefetcher) skipPartition(partition int) {
 // fetchAhead starts background fetches for the next queued token ranges, within the limits on concurrency and
 // memory. The first range is always fetched.
 func (f *pagePrefetcher) fetchAhead() {
-	pages, _ := f.concurrencyAndPageSize()
-	for i := 0; i < min(pages, len(f.queue)); i++ {
+	for i := 0; i < len(f.queue); i++ {
 		pc := f.queue[i]
 		if pc.result != nil {
 			continue
 		}
-		r := f.requestFor(pc)
+		plan := f.planFor(pc.partition)
+		r := f.requestFor(pc, plan)
 		r.largest = max(r.bytes, prefetchRecordBytes)
-		if i > 0 && f.reserved+r.largest > maxReservedBytes {
+		if i > 0 && (i >= plan.pages || f.reserved+r.largest > plan.windowBytes) {
 			return
 		}
+		f.turns.count++
 		r.hi = f.density.estimatePageEnd(pc.lo, pc.hi, r.bytes)
 		if r.hi < pc.hi {
 			f.queue = slices.Insert(f.queue, i+1, &pendingTokenRange{partition: pc.partition, lo: r.hi + 1, hi: pc.hi})
@@ -197,27 +214,62 @@ func (f *pagePrefetcher) fetchAhead() {
 	}
 }
 
-func (f *pagePrefetcher) requestFor(pc *pendingTokenRange) pageRequest {
-	_, size := f.concurrencyAndPageSize()
+func (f *pagePrefetcher) requestFor(pc *pendingTokenRange, plan fetchPlan) pageRequest {
 	return pageRequest{
 		partition:      pc.partition,
 		lo:             pc.lo,
 		hi:             pc.hi,
 		firstSourceUID: f.returned[pc.partition].firstSourceUID,
-		bytes:          size,
+		bytes:          plan.pageBytes,
+		turn:           plan.turn,
 		step:           f.allowance.CurrentLevel(),
 	}
 }
 
-// concurrencyAndPageSize returns how many pages may be in flight now, and their size.
-func (f *pagePrefetcher) concurrencyAndPageSize() (pages int, size uint64) {
+// A fetchPlan says how to request the pages of a partition now.
+type fetchPlan struct {
+	// pages is how many pages may be in flight.
+	pages     int
+	pageBytes uint64
+	// windowBytes limits the total size of the pages that are requested but not yet stored. Too many pages would
+	// overflow the sending node's queue, and that node would close the connection.
+	windowBytes uint64
+	turn        sourceTurn
+}
+
+// planFor returns the sizes that this node and all sources of the partition allow.
+func (f *pagePrefetcher) planFor(partition int) fetchPlan {
 	job := throttleCategory(f.mover.cluster.View().Epoch, f.rebuild != nil)
-	size = min(f.mover.maxPageBytes(job), windowBytes/uint64(f.window.Size()))
-	if f.mover.cfg.BytesPerSecond > 0 && f.rebuild == nil {
-		size = min(size, uint64(f.mover.cfg.BytesPerSecond))
+	own := limitsForMemory(f.mover.cfg.MemoryBytes, 1)
+	window := own.WindowBytes
+	large := f.mover.throttlePageBytes(job, own.PageBytes)
+	pinnedUID := f.returned[partition].firstSourceUID
+	from := f.sourcesFor(partition, pinnedUID)
+	var turn sourceTurn
+	if f.rebuild != nil && pinnedUID == 0 {
+		turn = f.turns.choose(from, f.gauges)
 	}
-	pages, bytes := f.allowance.CurrentLevel().ScaleWindowAndSize(f.window.Size(), int(size), minSplitPageBytes)
-	return pages, uint64(bytes)
+	for _, source := range from {
+		g := f.gauges[source.UID]
+		limits := cmp.Or(g.limits, baseLimits)
+		window = min(window, limits.WindowBytes)
+		large = min(large, limits.PageBytes)
+		if g.isSending || source.UID == cmp.Or(turn.uid, from[0].UID) {
+			large = min(large, g.pageBytes)
+		}
+	}
+	// The more pages are in flight, the smaller each is. A third of the window is left for large records.
+	size := min(f.mover.throttlePageBytes(job, basePageBytes), max(min(window, baseWindowBytes)*2/3/uint64(f.window.Size()), smallPageBytes))
+	if rate := uint64(f.mover.cfg.BytesPerSecond); rate > 0 && f.rebuild == nil {
+		size = min(size, rate)
+		large = min(large, rate/minLargePagesPerSecond)
+	}
+	level := f.allowance.CurrentLevel()
+	if large > basePageBytes && level == 0 {
+		return fetchPlan{pages: minPagesInFlight, pageBytes: large, windowBytes: window, turn: turn}
+	}
+	pages, bytes := level.ScaleWindowAndSize(f.window.Size(), int(size), minSplitPageBytes)
+	return fetchPlan{pages: pages, pageBytes: uint64(bytes), windowBytes: window, turn: turn}
 }
 
 // fetchRange fetches the first page of a token range. If the range has more data, it fetches further pages immediately,
@@ -271,7 +323,7 @@ func (d *tokenDensityEstimator) addPageSample(tokenSpan, bytes, requestedBytes u
 	}
 	d.tokens = kept*d.tokens + float64(tokenSpan)
 	d.bytes = kept*d.bytes + float64(bytes)
-	d.fullPageBytes = min(recovery*d.fullPageBytes, pageBytes)
+	d.fullPageBytes = min(recovery*d.fullPageBytes, basePageBytes)
 }
 
 // estimatePageEnd returns the last token to request for a page of the given size that starts at lo. It divides the
@@ -283,7 +335,10 @@ func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) (lastToken
 	}
 	// Aim for half of the requested size, because the sender may end a page when it is two thirds full, and the
 	// estimate may be too low. Also stay well below the size of the full pages received so far.
-	target := min(float64(bytes)/2, cmp.Or(d.fullPageBytes, pageBytes)*3/4)
+	target := float64(bytes) / 2
+	if bytes <= basePageBytes {
+		target = min(target, cmp.Or(d.fullPageBytes, basePageBytes)*3/4)
+	}
 	pieces := math.Ceil(float64(hi-lo) / max(1, d.tokens*min(1, target/d.bytes)))
 	if pieces < 2 {
 		return hi
@@ -292,12 +347,6 @@ func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) (lastToken
 }
 
 const (
-	// pageBytes is the size of a streamed page when streaming is not throttled.
-	pageBytes = 768 << 10
-	// minThrottledPageBytes is the size to which pages shrink under client load. With smaller pages, throttled
-	// streaming would spend most of its time on overhead: each page costs every sender one read per sorted run of
-	// its LSM tree.
-	minThrottledPageBytes = pageBytes / 2
 	// A page smaller than smallPageBytes still counts as that size when pauses and memory use are computed.
 	smallPageBytes = 64 << 10
 	// bytesPerScannedRecord bounds the work for one page when most scanned records need not be sent. The sender
@@ -333,13 +382,15 @@ func (m *Mover) isMoveUrgent() bool {
 	return fleet.FindOwnerWaitingToStop(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
 }
 
-// maxPageBytes returns the largest page that this node currently wants to send or receive. Pages normally shrink under
-// client load, but keep their full size when lost data is rebuilt.
-func (m *Mover) maxPageBytes(job pace.JobKind) uint64 {
+// throttlePageBytes returns how much of a full page this node currently wants to send or receive. Pages normally
+// shrink under client load, but keep their full size when lost data is rebuilt.
+func (m *Mover) throttlePageBytes(job pace.JobKind, full uint64) uint64 {
 	if job == pace.Heal || m.isMoveUrgent() {
-		return pageBytes
+		return full
 	}
-	return uint64(max(m.store.Throttle.AllowedPace(job).ScaleMessageSize(pageBytes), minThrottledPageBytes))
+	// With less than half, throttled streaming would spend most of its time on overhead: each page costs every sender
+	// one read per sorted run of its LSM tree.
+	return max(uint64(m.store.Throttle.AllowedPace(job).ScaleMessageSize(int(full))), full/2)
 }
 
 // pauseDurationAfterPage returns how long to pause after a page that took storeTime to store. The pause leaves time for

@@ -35,7 +35,7 @@ func TestReplacingALostOwnerIsPacedAsRecovery(t *testing.T) {
 // only a few times as many pages as its records need.
 func TestDensityEndsPartition(t *testing.T) {
 	const tokens, records, heads = 1 << 52, 1000, 200
-	for _, pageSize := range []uint64{1, 200, minSplitPageBytes, smallPageBytes, pageBytes} {
+	for _, pageSize := range []uint64{1, 200, minSplitPageBytes, smallPageBytes, basePageBytes} {
 		for _, recordSize := range []int{10, 1000, 1 << 20} {
 			random, at := rand.New(rand.NewPCG(1, 2)), make([]uint64, records)
 			for i := range at {

@@ -30,8 +30,9 @@ func (m *Mover) servePageRequest(r cluster.Request) {
 		return
 	}
 	buf := pageBufferPool.Get().(*pageBuffers)
-	head, body, err := m.readPage(v, &q, buf, r.Deadline)
-	if cap(buf.records) <= 2*pageBytes {
+	limits := limitsForMemory(m.cfg.MemoryBytes, m.receivers.add(run.Now(), r.From))
+	head, body, err := m.readPage(v, &q, limits, buf, r.Deadline)
+	if uint64(cap(buf.records)) <= 2*limits.PageBytes {
 		defer pageBufferPool.Put(buf)
 	}
 	if err != nil {
@@ -49,7 +50,10 @@ func (m *Mover) servePageRequest(r cluster.Request) {
 // readPage reads one page of the token range that q requests, and returns the encoded reply in two parts. The page
 // has every write that this node acknowledged before the partition began to move. Later writes are sent to the new
 // owner directly, so it misses none.
-func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, deadline time.Time) (head, body []byte, err error) {
+func (m *Mover) readPage(
+	v *cluster.View, q *replica.Pull, limits replica.PullLimits, buf *pageBuffers, deadline time.Time,
+) (head, body []byte, err error) {
+	arrived := run.Now()
 	if err := m.reading.LockWithDeadline(m.life.Context(), deadline); err != nil {
 		return nil, nil, err
 	}
@@ -62,7 +66,11 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	began := run.Now()
 	page := outgoingPage{Pulled: replica.Pulled{Reply: m.store.ReplyHeader(replica.OK), End: q.Hi, Horizon: m.store.Horizons.ForPartition(p)}}
 	job := throttleCategory(v.Epoch, !v.Moving(p))
-	size := m.maxPageBytes(job)
+	limits.PageBytes = m.throttlePageBytes(job, limits.PageBytes)
+	size := min(q.Bytes, limits.PageBytes)
+	if q.Bytes <= basePageBytes {
+		size = m.throttlePageBytes(job, basePageBytes)
+	}
 	page.limit = int(min(q.Bytes, size))
 	page.maxScanned = int(size / bytesPerScannedRecord)
 	page.deadline = deadline
@@ -101,6 +109,11 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	}
 	page.Pause = m.store.Throttle.PauseDurationAfterWork(job, run.Since(began))
 	head = page.AppendHead(nil, page.count)
+	if q.WantsLimits {
+		page.Limits = limits
+		page.Served = run.Since(arrived)
+		page.records = page.AppendLimits(page.records)
+	}
 	if len(page.Blocks) == 0 {
 		return head, page.records, end()
 	}
@@ -142,6 +155,7 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 			return err
 		}
 		full := page.count > 0 && len(page.Blocks)+len(page.records)+r.Size() > page.limit
+		full = full || page.count >= maxPageRecords
 		late := scansLeft < page.maxScanned && run.Since(until) > 0
 		if rec.Token != last && (scansLeft <= 0 || full || late) {
 			page.End = rec.Token - 1

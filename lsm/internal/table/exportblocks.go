@@ -102,6 +102,9 @@ type ExportedBlocks struct {
 	entries, stored []byte
 }
 
+// Actors returns the actor dictionary of the blocks' table.
+func (e *ExportedBlocks) Actors() []uint64 { return e.actors }
+
 // DecodeExportedBlocks decodes the output of one ExportBlocks call at the start of b, and returns the remaining
 // bytes.
 func DecodeExportedBlocks(b []byte) (e *ExportedBlocks, rest []byte, err error) {
