@@ -22,6 +22,9 @@ import (
 // at a time.
 const bucketBits = 12
 
+// bulkActor is the author of the records that no node has written.
+const bulkActor = 1 << 40
+
 // bulkFill closes the node and ingests the missing keys below r.bulk into its tables.
 func (r *run) bulkFill(ctx context.Context, p progress, n *node) (progress, error) {
 	to := min(r.bulk, r.keys)
@@ -38,7 +41,7 @@ func (r *run) bulkFill(ctx context.Context, p progress, n *node) (progress, erro
 	if err != nil {
 		return p, err
 	}
-	err = tree.Ingest(sortedRecords(ctx, p.Keys, to, r.value, written))
+	err = tree.Ingest(sortedRecords(ctx, p.Keys, to, compressibleValues(r.value), written))
 	if err := errors.Join(err, tree.Close(), ctx.Err()); err != nil {
 		return p, err
 	}
@@ -51,7 +54,7 @@ func (r *run) bulkFill(ctx context.Context, p progress, n *node) (progress, erro
 
 // sortedRecords returns the records of the keys numbered [from, to) in table order. It uses 4 bytes of memory per
 // key. The records' timestamps are just below written.
-func sortedRecords(ctx context.Context, from, to, size int, written uint64) iter.Seq[lsm.Record] {
+func sortedRecords(ctx context.Context, from, to int, values valueFunc, written uint64) iter.Seq[lsm.Record] {
 	type entry struct {
 		token  uint64
 		number int
@@ -62,7 +65,6 @@ func sortedRecords(ctx context.Context, from, to, size int, written uint64) iter
 			buckets[b] = make([]uint32, 0, (to-from)>>bucketBits*33/32)
 		}
 		name := make([]byte, keyBytes)
-		buf := make([]byte, size)
 		for i := from; i < to; i++ {
 			b := lsm.Token(formatKey(i, name)) >> (64 - bucketBits)
 			buckets[b] = append(buckets[b], uint32(i))
@@ -80,8 +82,8 @@ func sortedRecords(ctx context.Context, from, to, size int, written uint64) iter
 				return cmp.Compare(x.number, y.number) // Keys sort in the same order as their numbers.
 			})
 			for _, e := range entries {
-				dot := vclock.Dot{Stamp: written - uint64(e.number), Actor: 1 << 40}
-				if !yield(lsm.Record{Token: e.token, Key: formatKey(e.number, name), Min: dot, Max: dot, Kind: lsm.Value, Value: value(e.number, buf)}) {
+				dot := vclock.Dot{Stamp: written - uint64(e.number), Actor: bulkActor}
+				if !yield(lsm.Record{Token: e.token, Key: formatKey(e.number, name), Min: dot, Max: dot, Kind: lsm.Value, Value: values(e.number)}) {
 					return
 				}
 			}

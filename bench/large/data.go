@@ -48,6 +48,15 @@ func value(i int, buf []byte) []byte {
 	return buf
 }
 
+// A valueFunc returns the value of key i. The result is valid until the next call.
+type valueFunc func(i int) []byte
+
+// compressibleValues returns the values that the function value generates.
+func compressibleValues(size int) valueFunc {
+	buf := make([]byte, size)
+	return func(i int) []byte { return value(i, buf) }
+}
+
 // splitAmongWriters divides the keys numbered [from, to) into equal parts, and calls write for all parts concurrently.
 func splitAmongWriters(writers int64, from, to int, write func(from, to int) error) error {
 	var writing sync.WaitGroup
@@ -122,27 +131,27 @@ func newCallStats(took *meter.Histogram, failed int) callStats {
 
 // getKey reads key i at Quorum and checks its value. A retryable error only sets failed. A missing key or wrong
 // value is returned as an error.
-func getKey(ctx context.Context, kv kvstore.KV, i int, buf []byte) (failed bool, err error) {
+func getKey(ctx context.Context, kv kvstore.KV, i int, want []byte) (failed bool, err error) {
 	it, err := kv.Get(ctx, key(i), kvstore.Quorum)
 	switch {
 	case kvstore.Retryable(err):
 		return true, nil
 	case err != nil:
 		return true, fmt.Errorf("%s: %w", key(i), err)
-	case !bytes.Equal(it.Value, value(i, buf)):
+	case !bytes.Equal(it.Value, want):
 		return true, fmt.Errorf("%s has a wrong value", key(i))
 	}
 	return false, nil
 }
 
 // getKeys sequentially reads count random keys with numbers in [0, keys).
-func getKeys(ctx context.Context, kv kvstore.KV, keys, size, count int) (callStats, error) {
-	buf := make([]byte, size)
+func getKeys(ctx context.Context, kv kvstore.KV, keys int, values valueFunc, count int) (callStats, error) {
 	took := new(meter.Histogram)
 	failures := 0
 	for range count {
+		i := rand.N(keys)
 		began := time.Now()
-		failed, err := getKey(ctx, kv, rand.N(keys), buf)
+		failed, err := getKey(ctx, kv, i, values(i))
 		if err != nil {
 			return callStats{}, err
 		}
@@ -155,11 +164,10 @@ func getKeys(ctx context.Context, kv kvstore.KV, keys, size, count int) (callSta
 }
 
 // runLoad alternates gets and puts of random keys, at rate calls per second, until stop is closed.
-func runLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-chan struct{}) (callStats, error) {
+func runLoad(ctx context.Context, kv kvstore.KV, keys int, values valueFunc, rate int, stop <-chan struct{}) (callStats, error) {
 	tick := time.NewTicker(max(time.Second/time.Duration(rate), 1))
 	defer tick.Stop()
 	took := new(meter.Histogram)
-	buf := make([]byte, size)
 	failures := 0
 	for n := 0; ; n++ {
 		i := rand.N(keys)
@@ -167,9 +175,9 @@ func runLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-ch
 		failed := false
 		var err error
 		if n%2 == 0 {
-			failed, err = getKey(ctx, kv, i, buf)
+			failed, err = getKey(ctx, kv, i, values(i))
 		} else {
-			_, refusal := kv.Put(ctx, key(i), value(i, buf))
+			_, refusal := kv.Put(ctx, key(i), values(i))
 			failed = refusal != nil
 		}
 		if err != nil {
@@ -189,7 +197,7 @@ func runLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-ch
 
 // startLoad starts runLoad in the background. The returned function stops the load and returns its statistics. It
 // must be called exactly once.
-func startLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int) (result func() (callStats, error)) {
+func startLoad(ctx context.Context, kv kvstore.KV, keys int, values valueFunc, rate int) (result func() (callStats, error)) {
 	var (
 		t   callStats
 		err error
@@ -198,7 +206,7 @@ func startLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int) (result
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		t, err = runLoad(ctx, kv, keys, size, rate, stop)
+		t, err = runLoad(ctx, kv, keys, values, rate, stop)
 	}()
 	return func() (callStats, error) {
 		close(stop)

@@ -4,6 +4,7 @@
 //	go run . heavy -dir DIR -kvctl PATH  # far more data than memory: failures under load, and a restore
 //	go run . many -dir DIR -nodes 100 -kvctl PATH
 //	go run . backups -dir DIR -keys 1e7  # the size of incremental backups
+//	go run . thin fill -dir DIR          # a terabyte of tables in 6 GB of disk, for the other thin trials
 //
 // README.md explains the rows. It needs Linux.
 package main
@@ -62,6 +63,9 @@ func main() {
 }
 
 func execute(ctx context.Context, args []string, out io.Writer) error {
+	if len(args) > 0 && args[0] == "thin" {
+		return executeThin(ctx, args[1:], out, simulate)
+	}
 	r := &run{out: out}
 	trials := map[string]func(context.Context) error{
 		"one":     r.measureOneNode,
@@ -70,7 +74,7 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 		"backups": r.measureBackups,
 	}
 	if len(args) == 0 || trials[args[0]] == nil {
-		return errors.New("begin with one, heavy, many or backups; -h after it lists the flags")
+		return errors.New("begin with one, heavy, many, backups or thin; -h after it lists the flags")
 	}
 	defaults := run{keys: 1e6, value: 8, rate: 200, memory: "16MiB"}
 	if args[0] == "heavy" {
@@ -101,6 +105,14 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 	if r.dir == "" || f.NArg() > 0 || r.keys < 1 || r.value < 8 || r.gets < 1 || r.rate < 1 || r.nodes < 3 || r.idle <= 0 {
 		return errors.New("give -dir and no argument; -value is at least 8, -nodes at least 3, and other numbers are positive")
 	}
+	if err := r.prepare(); err != nil {
+		return err
+	}
+	return trials[args[0]](ctx)
+}
+
+// prepare checks that processes can be measured, and creates the run's directory.
+func (r *run) prepare() error {
 	if meter.Self.Resident() == 0 {
 		return errors.New("this program measures processes as only Linux allows")
 	}
@@ -109,10 +121,7 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 		return err
 	}
 	r.dir = dir
-	if err := os.MkdirAll(r.dir, 0o755); err != nil {
-		return err
-	}
-	return trials[args[0]](ctx)
+	return os.MkdirAll(r.dir, 0o755)
 }
 
 // printRow prints one result.

@@ -47,7 +47,7 @@ func (r *run) measureManyNodes(ctx context.Context) error {
 func (f *fleet) measure(ctx context.Context, name string, loaded bool, do func(context.Context) (string, error)) error {
 	var endLoad func() (callStats, error)
 	if loaded {
-		endLoad = startLoad(ctx, f.client, f.keys, f.value, f.rate)
+		endLoad = startLoad(ctx, f.client, f.keys, compressibleValues(f.value), f.rate)
 	}
 	began := time.Now()
 	before := f.usages()
@@ -84,7 +84,7 @@ func (f *fleet) killAndRemoveMembers(ctx context.Context, count int) (note strin
 }
 
 func (f *fleet) measureGets(ctx context.Context) (string, error) {
-	calls, err := getKeys(ctx, f.client, f.keys, f.value, f.gets)
+	calls, err := getKeys(ctx, f.client, f.keys, compressibleValues(f.value), f.gets)
 	return calls.String(), err
 }
 

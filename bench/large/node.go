@@ -75,7 +75,7 @@ func (s *server) handleCommand(ctx context.Context, o command, a *answer) (err e
 	case "put":
 		err = splitAmongWriters(writers, o.From, o.To, func(from, to int) error { return putKeys(ctx, s.db, from, to, o.Value) })
 	case "get":
-		a.Calls, err = getKeys(ctx, s.db, o.To, o.Value, o.Count)
+		a.Calls, err = getKeys(ctx, s.db, o.To, compressibleValues(o.Value), o.Count)
 	case "backup":
 		a.Backup, err = s.db.BackupIncremental(ctx, o.Dir, o.Count)
 	case "close":

@@ -1,0 +1,167 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"example.com/kvstore/bench/internal/meter"
+	"example.com/kvstore/bench/large/thin"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/vclock"
+)
+
+// This file writes the image, a closed engine on the thin volume whose tables the nodes of all trials share.
+
+const (
+	// flushBytes is the size of a batch of overwrites, which stands for one flushed memtable.
+	flushBytes = 24 << 20
+	// rowsPerPass is the number of rows that are printed while as much is overwritten as the image holds.
+	rowsPerPass = 4
+)
+
+// imageTime precedes the start of simulated time, so that an image serves both real and simulated clocks.
+var imageTime = time.Date(1999, 12, 1, 0, 0, 0, 0, time.UTC)
+
+// An imageInfo describes a complete image.
+type imageInfo struct {
+	Keys, ValueBytes int
+	// Batches counts the batches of overwrites so far.
+	Batches int
+}
+
+func (r *thinRun) imageFile() string    { return filepath.Join(r.dir, "image.json") }
+func (r *thinRun) valueOf(i int) []byte { return thin.Value(uint64(i), r.value) }
+
+func engineDir(dir string) string { return filepath.Join(dir, "data") }
+
+func (r *thinRun) loadImage() error {
+	text, err := os.ReadFile(r.imageFile())
+	if err != nil {
+		return fmt.Errorf("%w; run thin fill first", err)
+	}
+	var info imageInfo
+	if err := json.Unmarshal(text, &info); err != nil {
+		return err
+	}
+	r.keys = info.Keys
+	r.value = info.ValueBytes
+	r.batches = info.Batches
+	return nil
+}
+
+func (r *thinRun) saveImage() error {
+	text, err := json.Marshal(imageInfo{Keys: r.keys, ValueBytes: r.value, Batches: r.batches})
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(r.imageFile(), text, 0o644)
+}
+
+func (r *thinRun) newVolume(dir string) (*thin.FS, error) {
+	return thin.New(int64(r.volumeGB*1e9), engineDir(dir))
+}
+
+// withTree opens the engine below dir without a node, calls use, and closes the engine.
+func (r *thinRun) withTree(dir string, use func(*lsm.Tree) error) error {
+	volume, err := r.newVolume(dir)
+	if err != nil {
+		return err
+	}
+	tree, err := lsm.Open(engineDir(dir), &lsm.Options{
+		FS:      volume,
+		Horizon: func(uint64) vclock.Dot { return vclock.Dot{} },
+		// No value compresses, so an attempt would only cost time.
+		Compression: lsm.NoCompression,
+	})
+	if err != nil {
+		return err
+	}
+	err = use(tree)
+	return errors.Join(err, tree.Close())
+}
+
+// fillImage writes the image as a fully compacted tree.
+func (r *thinRun) fillImage(ctx context.Context) error {
+	if _, err := os.Stat(engineDir(r.dir)); err == nil {
+		return fmt.Errorf("%s already has data; delete it or name another directory", r.dir)
+	}
+	began := time.Now()
+	cpu := meter.Self.CPU()
+	err := r.withTree(r.dir, func(tree *lsm.Tree) error {
+		err := tree.Ingest(sortedRecords(ctx, 0, r.keys, r.valueOf, vclock.NewStamp(imageTime)))
+		if err := errors.Join(err, ctx.Err()); err != nil {
+			return err
+		}
+		r.printRow("fill", time.Since(began), meter.Self.CPU()-cpu, "%s", describeEngine(tree.Metrics()))
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return r.saveImage()
+}
+
+// overwriteImage writes r.gb to random keys of the image, and prints the write amplification and space as it goes.
+func (r *thinRun) overwriteImage(ctx context.Context) error {
+	liveBytes := float64(r.keys) * float64(keyBytes+r.value)
+	total := uint64(r.gb * 1e9)
+	err := r.withTree(r.dir, func(tree *lsm.Tree) error {
+		for before := tree.Metrics(); before.IngestedBytes < total; before = tree.Metrics() {
+			began := time.Now()
+			cpu := meter.Self.CPU()
+			rowEnd := min(before.IngestedBytes+uint64(liveBytes/rowsPerPass), total)
+			after := before
+			var peakBytes uint64
+			for after.IngestedBytes < rowEnd {
+				if err := r.overwriteBatch(ctx, tree); err != nil {
+					return err
+				}
+				after = tree.Metrics()
+				peakBytes = max(peakBytes, after.TableBytes)
+			}
+			ingested := float64(after.IngestedBytes - before.IngestedBytes)
+			compacted := float64(after.CompactedBytes - before.CompactedBytes)
+			r.printRow(fmt.Sprintf("%.1f GB overwritten", float64(after.IngestedBytes)/1e9), time.Since(began), meter.Self.CPU()-cpu,
+				"write amplification %.2f, peak space %.2f; %s", 1+compacted/ingested, float64(peakBytes)/liveBytes, describeEngine(after))
+		}
+		return nil
+	})
+	return errors.Join(err, r.saveImage())
+}
+
+// overwriteBatch ingests newer records with the same values for random keys, and waits for the compactions that are due.
+func (r *thinRun) overwriteBatch(ctx context.Context, tree *lsm.Tree) error {
+	r.batches++
+	random := rand.New(rand.NewPCG(uint64(r.batches), 1))
+	written := imageTime.Add(time.Duration(r.batches) * time.Second)
+	dot := vclock.Dot{Stamp: vclock.NewStamp(written), Actor: bulkActor}
+	records := make([]lsm.Record, flushBytes/(keyBytes+r.value))
+	for at := range records {
+		i := random.IntN(r.keys)
+		name := []byte(key(i))
+		records[at] = lsm.Record{Token: lsm.Token(name), Key: name, Min: dot, Max: dot, Kind: lsm.Value, Value: r.valueOf(i)}
+	}
+	slices.SortFunc(records, func(a, b lsm.Record) int { return cmp.Compare(a.Token, b.Token) })
+	records = slices.CompactFunc(records, func(a, b lsm.Record) bool { return a.Token == b.Token })
+	if err := tree.Ingest(slices.Values(records)); err != nil {
+		return err
+	}
+	return r.await(ctx, 20*time.Millisecond, func() error {
+		if tree.Metrics().DebtBytes > 0 {
+			return errors.New("compactions are due")
+		}
+		return nil
+	})
+}
+
+func describeEngine(e lsm.Metrics) string {
+	return fmt.Sprintf("%.1f GB in %d tables, up to %d runs", float64(e.TableBytes)/1e9, e.Tables, e.MaxRuns)
+}
