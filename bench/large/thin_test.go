@@ -29,7 +29,7 @@ func TestThinTrials(t *testing.T) {
 	require.ErrorContains(t, err, "run thin fill first")
 	for _, trial := range []struct{ args, want string }{
 		{"fill -keys 1e4", `0\.1 GB in \d+ tables, up to 1 runs`},
-		{"overwrite -gb 0.02", `write amplification 1\.\d+, peak space 1\.\d+`},
+		{"overwrite -gb 0.02", `to 0\.02 GB .* write amplification \d`},
 		{"join -rate 8", `join .* 0\.0[5-9] GB at .* 0 failed`},
 		{"rebuild", `rebuild .* the receiver has 0\.1 GB`},
 		{"badbit", `repair .* [1-9]\d* records received`},

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,7 +8,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"example.com/kvstore/bench/internal/meter"
@@ -21,8 +19,7 @@ import (
 // This file writes the image, a closed engine on the thin volume whose tables the nodes of all trials share.
 
 const (
-	// flushBytes is the size of a batch of overwrites, which stands for one flushed memtable.
-	flushBytes = 24 << 20
+	overwriteBatchBytes = 1 << 20
 	// rowsPerPass is the number of rows that are printed while as much is overwritten as the image holds.
 	rowsPerPass = 4
 )
@@ -39,6 +36,7 @@ type imageInfo struct {
 
 func (r *thinRun) imageFile() string    { return filepath.Join(r.dir, "image.json") }
 func (r *thinRun) valueOf(i int) []byte { return thin.Value(uint64(i), r.value) }
+func (r *thinRun) liveBytes() float64   { return float64(r.keys) * float64(keyBytes+r.value) }
 
 func engineDir(dir string) string { return filepath.Join(dir, "data") }
 
@@ -111,55 +109,71 @@ func (r *thinRun) fillImage(ctx context.Context) error {
 
 // overwriteImage writes r.gb to random keys of the image, and prints the write amplification and space as it goes.
 func (r *thinRun) overwriteImage(ctx context.Context) error {
-	liveBytes := float64(r.keys) * float64(keyBytes+r.value)
-	total := uint64(r.gb * 1e9)
+	rowGB := r.liveBytes() / rowsPerPass / 1e9
 	err := r.withTree(r.dir, func(tree *lsm.Tree) error {
-		for before := tree.Metrics(); before.IngestedBytes < total; before = tree.Metrics() {
-			began := time.Now()
-			cpu := meter.Self.CPU()
-			rowEnd := min(before.IngestedBytes+uint64(liveBytes/rowsPerPass), total)
-			after := before
-			var peakBytes uint64
-			for after.IngestedBytes < rowEnd {
-				if err := r.overwriteBatch(ctx, tree); err != nil {
-					return err
-				}
-				after = tree.Metrics()
-				peakBytes = max(peakBytes, after.TableBytes)
+		for doneGB := 0.0; doneGB < r.gb; doneGB += rowGB {
+			nextGB := min(doneGB+rowGB, r.gb)
+			if err := r.measureOverwrites(ctx, tree, fmt.Sprintf("to %.2f GB", nextGB), nextGB-doneGB); err != nil {
+				return err
 			}
-			ingested := float64(after.IngestedBytes - before.IngestedBytes)
-			compacted := float64(after.CompactedBytes - before.CompactedBytes)
-			r.printRow(fmt.Sprintf("%.1f GB overwritten", float64(after.IngestedBytes)/1e9), time.Since(began), meter.Self.CPU()-cpu,
-				"write amplification %.2f, peak space %.2f; %s", 1+compacted/ingested, float64(peakBytes)/liveBytes, describeEngine(after))
 		}
-		return nil
+		// Otherwise every node that adopts the image would begin with this work.
+		if err := tree.Flush(); err != nil {
+			return err
+		}
+		return r.await(ctx, pollEvery, func() error {
+			if tree.Metrics().DebtBytes > 0 {
+				return errors.New("compactions are due")
+			}
+			return nil
+		})
 	})
 	return errors.Join(err, r.saveImage())
 }
 
-// overwriteBatch ingests newer records with the same values for random keys, and waits for the compactions that are due.
-func (r *thinRun) overwriteBatch(ctx context.Context, tree *lsm.Tree) error {
+// measureOverwrites overwrites gb, and prints one row.
+func (r *thinRun) measureOverwrites(ctx context.Context, tree *lsm.Tree, name string, gb float64) error {
+	began := time.Now()
+	cpu := meter.Self.CPU()
+	before := tree.Metrics()
+	var written, peakBytes uint64
+	for written < uint64(gb*1e9) {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		batch := r.nextBatch()
+		// Ingest would be cheaper, but a tree without flushes counts as idle and compacts much earlier.
+		err := tree.Apply(batch)
+		if errors.Is(err, lsm.ErrOverloaded) {
+			time.Sleep(pollEvery)
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		written += uint64(len(batch) * (keyBytes + r.value))
+		peakBytes = max(peakBytes, tree.Metrics().TableBytes)
+	}
+	after := tree.Metrics()
+	tableBytes := after.FlushedBytes - before.FlushedBytes + after.CompactedBytes - before.CompactedBytes
+	r.printRow(name, time.Since(began), meter.Self.CPU()-cpu, "write amplification %.2f, peak space %.2f; %s",
+		float64(tableBytes)/float64(written), float64(peakBytes)/r.liveBytes(), describeEngine(after))
+	return nil
+}
+
+// nextBatch returns newer records with the same values for random keys.
+func (r *thinRun) nextBatch() []lsm.Record {
 	r.batches++
 	random := rand.New(rand.NewPCG(uint64(r.batches), 1))
-	written := imageTime.Add(time.Duration(r.batches) * time.Second)
+	written := imageTime.Add(time.Duration(r.batches) * time.Millisecond)
 	dot := vclock.Dot{Stamp: vclock.NewStamp(written), Actor: bulkActor}
-	records := make([]lsm.Record, flushBytes/(keyBytes+r.value))
+	records := make([]lsm.Record, max(overwriteBatchBytes/(keyBytes+r.value), 1))
 	for at := range records {
 		i := random.IntN(r.keys)
 		name := []byte(key(i))
 		records[at] = lsm.Record{Token: lsm.Token(name), Key: name, Min: dot, Max: dot, Kind: lsm.Value, Value: r.valueOf(i)}
 	}
-	slices.SortFunc(records, func(a, b lsm.Record) int { return cmp.Compare(a.Token, b.Token) })
-	records = slices.CompactFunc(records, func(a, b lsm.Record) bool { return a.Token == b.Token })
-	if err := tree.Ingest(slices.Values(records)); err != nil {
-		return err
-	}
-	return r.await(ctx, 20*time.Millisecond, func() error {
-		if tree.Metrics().DebtBytes > 0 {
-			return errors.New("compactions are due")
-		}
-		return nil
-	})
+	return records
 }
 
 func describeEngine(e lsm.Metrics) string {
