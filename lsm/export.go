@@ -105,10 +105,8 @@ func (f *tableFile) exportBlocks(dst []byte, lo, hi uint64, limit int) (_ []byte
 	if err != nil {
 		return dst, hi, err
 	}
-	if limit > wholeExportBytes {
-		f.t.pacer.exports.Add(1)
-		defer f.t.pacer.exports.Add(-1)
-		o.Reader = o.WithFile(exportedFile{o.file.file, &f.t.pacer, f.Cold})
+	if limit > wholeExportBytes && !f.Cold {
+		o.Reader = o.WithFile(exportedFile{o.file.file, &f.t.pacer})
 	}
 	dst, end, err = o.ExportBlocks(dst, lo, hi, limit)
 	return dst, end, errors.Join(f.noteReadError(err), o.release())

@@ -113,3 +113,27 @@ func TestSizesReply(t *testing.T) {
 	_, err = replica.DecodeSizesReply(b[:len(b)-1])
 	require.ErrorIs(t, err, replica.ErrMalformed)
 }
+
+func TestPullLimits(t *testing.T) {
+	for _, blocks := range []string{"", "some blocks"} {
+		q := somePull
+		q.Have = replica.AppendHave(nil, 4, &somePage.Records[0])
+		q.WantsLimits = true
+		q.Blocks = blocks != ""
+		gotPull, err := replica.DecodePull(q.Append(nil))
+		require.NoError(t, err)
+		require.Equal(t, q, gotPull)
+
+		p := somePage
+		p.Limits = replica.PullLimits{PageBytes: 11, WindowBytes: 12}
+		p.Served = 13
+		b := p.AppendLimits(appendPage(&p, nil))
+		if q.Blocks {
+			p.Blocks = []byte(blocks)
+			b = append(p.AppendBlocksHead(b), blocks...)
+		}
+		gotPage, err := replica.DecodePulledInto(nil, b)
+		require.NoError(t, err)
+		require.Equal(t, p, gotPage)
+	}
+}

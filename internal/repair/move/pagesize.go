@@ -79,7 +79,7 @@ type replySample struct {
 
 // add updates the estimate. timeout is the normal timeout of a request.
 func (g *sourceGauge) add(s replySample, timeout time.Duration) {
-	const kept = 0.97
+	const kept = 0.99
 	g.limits = s.limits
 	if s.limits.PageBytes == 0 {
 		g.limits = baseLimits

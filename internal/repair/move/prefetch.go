@@ -286,6 +286,10 @@ func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	pg.took = run.Since(began)
 	got := fetchResult{page: pg}
 	used := max(uint64(pg.bytes), smallPageBytes)
+	if used+basePageBytes < r.bytes {
+		// A large page may have ended with its table. The rest of the range should fit into the rest of its memory.
+		r.bytes -= used
+	}
 	if pg.after.next <= r.hi && used+r.bytes <= r.largest {
 		r.lo = pg.after.next
 		r.largest -= used
