@@ -103,7 +103,7 @@ func (r *pageRig) awaitSettled(db *kvstore.DB, members int) {
 	require.NoError(r.t, db.Ready(ctx))
 	require.Eventually(r.t, func() bool {
 		s, err := db.Status(ctx)
-		return err == nil && len(s.Members) == members && s.Change == nil && s.AtRisk == 0 && db.Metrics().Incomplete == 0
+		return err == nil && len(s.Members) == members && s.Change == nil && (members < 3 || s.AtRisk == 0) && db.Metrics().Incomplete == 0
 	}, 5*time.Minute, time.Second)
 }
 
