@@ -46,6 +46,7 @@ func testLargePages(t *testing.T, before, after build) {
 	// A rebuild has a source of each version.
 	nodes[0].kill()
 	require.NoError(t, os.RemoveAll(nodes[0].Dir))
+	nodes[0].Seeds = []string{nodes[1].Listen}
 	nodes[0].start(t, after)
 	awaitSettled(t, nodes)
 	requireCopies(nodes[0])
