@@ -88,6 +88,9 @@ func TestDefences(t *testing.T) {
 		{"purge-tables", "PurgeTables", "schedules", func(t testing.TB) { schedules(t, 1200, 9000) }},
 		{"purge-memtables", "PurgeMemtables", "schedules", func(t testing.TB) { schedules(t, 5500, 20_000) }},
 		{"purge-strays", "PurgeStrays", "a stray value", strayValue},
+		{"keep-unread", "KeepUnread", "a bad sector beside corruption", badSectorBesideCorruption},
+		{"shared-token", "SharedToken", "a token in two blocks", tokenInTwoBlocks},
+		{"copy-current", "CopyCurrent", "a purge during the copy", purgeDuringCopy},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			began := time.Now()

@@ -147,15 +147,15 @@ type Options struct {
 	// is called only in that state and must not retain its argument. By default, no record is vital.
 	Vital func(r *Record) bool
 	// Isolate enables the quarantine of corrupt files, for trees whose data is replicated elsewhere. A table is
-	// quarantined if it is corrupt or stays unreadable for 10 seconds. A corrupt log is quarantined from the point
-	// of corruption on. The tree still opens and runs, and reads of the lost data return ErrCorrupt until Healed is
-	// called.
+	// quarantined if it is corrupt or stays unreadable for 10 seconds, once its intact blocks have been copied. A
+	// corrupt log is quarantined from the point of corruption on. The tree still opens and runs, and reads of the lost
+	// data return ErrCorrupt until Healed is called.
 	//
 	// Without Isolate, no file is touched. Corruption makes Open or the read fail with ErrCorrupt, and a compaction
 	// that hits it makes the tree read-only.
 	Isolate bool
-	// OnDamage is called when a table is quarantined while the tree is open. It runs on the quarantining goroutine
-	// and must not wait for the tree. Use Damaged to learn about earlier losses.
+	// OnDamage is called for each range that is lost with a table while the tree is open. It runs on the quarantining
+	// goroutine and must not wait for the tree. Use Damaged to learn about earlier losses.
 	OnDamage func(Range)
 	// ColdDir is an optional second directory, typically on a larger and slower volume. Bottom-level tables move
 	// there once their newest record is older than ColdAfter. The directory is created on demand and may be shared

@@ -38,7 +38,6 @@ type DataLossTracker struct {
 	underRecovery atomic.Pointer[DataLoss]
 	losses        atomic.Uint64 // number of times that data loss was detected
 	lossSignal    run.Signal    // set whenever data loss is detected
-	quarantined   run.Signal    // set when the engine has quarantined a corrupt file
 	keysLost      atomic.Bool
 	// unwritable holds the partitions that reject writes because this node replaces a lost member and has not
 	// recovered their data yet. It is nil if there are none.
@@ -70,7 +69,6 @@ func (d *DataLossTracker) MinRecoveryDelay() time.Duration {
 // SignalCorruption is called by the engine when it finds a corrupt range. It never blocks.
 func (d *DataLossTracker) SignalCorruption(lsm.Range) {
 	d.signalLoss()
-	d.quarantined.Set()
 }
 
 func (d *DataLossTracker) signalLoss() {
@@ -260,12 +258,8 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 
 // The rest of this file handles data loss found during Open, and loss of the node's system keys.
 
-const (
-	// maxSalvageAttempts limits how often Open retries loading the system keys after hitting a corrupt file.
-	maxSalvageAttempts = 64
-	// quarantineTimeout is how long Open waits for the engine to quarantine a corrupt file.
-	quarantineTimeout = 10 * time.Second
-)
+// maxSalvageAttempts limits how often Open retries loading the system keys after hitting a corrupt file.
+const maxSalvageAttempts = 64
 
 // HasLostSystemKeys reports whether some of the node's system keys may be missing from both disk and memory. It stays true
 // until RestoreSystemKeys succeeds.
@@ -284,8 +278,8 @@ func (d *DataLossTracker) loadSystemKeys() error {
 		case !d.replicated || !errors.Is(err, lsm.ErrCorrupt):
 			return err
 		case len(parts) == 0:
-			if _, late := run.Wait(s.life.Context(), run.Now().Add(quarantineTimeout), d.quarantined); late != nil {
-				return err
+			if failed := s.tree.QuarantineCorruptTables(); failed != nil {
+				return errors.Join(err, failed)
 			}
 		default:
 			// Write a flag which says that system keys were lost. Its timestamp must be higher than any earlier

@@ -70,6 +70,16 @@ const (
 	PurgeStrays = true
 )
 
+// These rules protect the data of a damaged table while its intact blocks are copied.
+const (
+	// KeepUnread keeps a table with a block that cannot be read, unless the caller has given that block up.
+	KeepUnread = true
+	// SharedToken counts the first token of the next block among those of a bad block.
+	SharedToken = true
+	// CopyCurrent discards a copy if a range was dropped from the table meanwhile.
+	CopyCurrent = true
+)
+
 // These rules keep the record cache consistent.
 const (
 	// WriteThrough updates the cache with every write that becomes visible.

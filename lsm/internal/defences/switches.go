@@ -28,6 +28,9 @@ var (
 	PurgeTables    = true
 	PurgeMemtables = true
 	PurgeStrays    = true
+	KeepUnread     = true
+	SharedToken    = true
+	CopyCurrent    = true
 	WriteThrough   = true
 	FillGeneration = true
 	FillHold       = true
@@ -59,6 +62,9 @@ var switches = map[string]*bool{
 	"PurgeTables":    &PurgeTables,
 	"PurgeMemtables": &PurgeMemtables,
 	"PurgeStrays":    &PurgeStrays,
+	"KeepUnread":     &KeepUnread,
+	"SharedToken":    &SharedToken,
+	"CopyCurrent":    &CopyCurrent,
 	"WriteThrough":   &WriteThrough,
 	"FillGeneration": &FillGeneration,
 	"FillHold":       &FillHold,
