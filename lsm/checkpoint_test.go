@@ -221,9 +221,7 @@ func TestDamagedCopy(t *testing.T) {
 	name := filesOf(t, disk, "db", ".table")[0]
 	f, err := disk.OpenReadWrite(name)
 	require.NoError(t, err)
-	size, err := f.Size()
-	require.NoError(t, err)
-	require.NoError(t, f.Truncate(size-1))
+	require.NoError(t, f.Truncate(filterOffset(t, disk, name)-1))
 	require.NoError(t, f.Close())
 	require.ErrorIs(t, tree.Checkpoint("copy"), ErrCorrupt)
 	require.NoError(t, tree.quarantineCorruptTables())

@@ -150,6 +150,17 @@ func (c content) endure(t testing.TB, at string, disk *vfs.Mem) (refused int) {
 	return again
 }
 
+// rebuildFilter opens a disk that has a corrupt filter with Isolate, and requires that nothing is lost.
+func (c content) rebuildFilter(t testing.TB, at string, disk *vfs.Mem) {
+	t.Helper()
+	tree := open(t, isolating(disk))
+	c.truthful(t, at, tree)
+	require.NoError(t, tree.QuarantineCorruptTables(), at)
+	require.Equal(t, uint64(1), tree.Metrics().SetAside, at)
+	c.whole(t, at, tree)
+	require.NoError(t, tree.Close(), at)
+}
+
 // TestBitRot flips a bit of each byte of each table: row S4 of the faults.
 // Reads give what was written or ErrCorrupt, with Isolate and without.
 func TestBitRot(t *testing.T) {
@@ -183,6 +194,10 @@ func TestBitRot(t *testing.T) {
 				require.NoError(t, alone.Close())
 				require.Equal(t, tables, filesOf(t, bad, "db", ".table"))
 
+				if at >= filterOffset(t, disk, name) && at < indexOffset(t, disk, name) {
+					c.rebuildFilter(t, what, bad)
+					continue
+				}
 				again := c.endure(t, what, bad)
 				require.GreaterOrEqual(t, again, n)
 				if again == 0 {

@@ -73,10 +73,14 @@ func (b *blockyTable) offsetOf(t testing.TB, key []byte) int64 {
 	return int64(off)
 }
 
-// filterOffset returns an offset within the table's filter, whose position is the first field of the footer.
-func (b *blockyTable) filterOffset(t testing.TB) int64 {
-	file := contentOf(t, b.disk, b.name)
-	return int64(binary.LittleEndian.Uint64(file[len(file)-40:])) + 20
+// filterOffset and indexOffset return where these sections of a table begin, according to its footer.
+func filterOffset(t testing.TB, fs vfs.FS, name string) int64 { return footerField(t, fs, name, 0) }
+func indexOffset(t testing.TB, fs vfs.FS, name string) int64  { return footerField(t, fs, name, 1) }
+
+func footerField(t testing.TB, fs vfs.FS, name string, i int) int64 {
+	const footerBytes = 40
+	file := contentOf(t, fs, name)
+	return int64(binary.LittleEndian.Uint64(file[len(file)-footerBytes+8*i:]))
 }
 
 func (b *blockyTable) corrupt(t testing.TB, key []byte) {
@@ -130,9 +134,9 @@ func TestDamagedFilterIsRebuilt(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			b := newBlockyTable(t)
 			if isCorrupt {
-				require.NoError(t, b.disk.Corrupt(b.name, b.filterOffset(t), 1))
+				require.NoError(t, b.disk.Corrupt(b.name, filterOffset(t, b.disk, b.name), 1))
 			} else {
-				b.breakSectors(b.filterOffset(t))
+				b.breakSectors(filterOffset(t, b.disk, b.name))
 			}
 			tree := open(t, b.options())
 			defer tree.Close()
@@ -150,7 +154,7 @@ func TestTreeWithoutReplicasCopiesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBlockyTable(t)
 		b.breakSectors(b.offsetOf(t, key(2)))
-		require.NoError(t, b.disk.Corrupt(b.name, b.filterOffset(t), 1))
+		require.NoError(t, b.disk.Corrupt(b.name, filterOffset(t, b.disk, b.name), 1))
 		o := b.options()
 		o.Isolate = false
 		tree := open(t, o)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -31,8 +32,13 @@ func TestScrub(t *testing.T) {
 			require.NoError(t, tree.Scrub(context.Background()))
 			require.NoError(t, bad.Corrupt(name, at, 1))
 			require.ErrorIs(t, tree.Scrub(context.Background()), ErrCorrupt)
-			require.Len(t, tree.Damaged(), 1)
-			require.Positive(t, c.truthful(t, name, tree))
+			if at >= base.HeaderBytes && at < filterOffset(t, disk, name) {
+				require.Len(t, tree.Damaged(), 1)
+				require.Positive(t, c.truthful(t, name, tree))
+			} else {
+				require.Empty(t, tree.Damaged(), "the first scrub has loaded the index")
+				c.whole(t, name, tree)
+			}
 			require.NoError(t, tree.Scrub(context.Background()))
 			m := tree.Metrics()
 			require.Equal(t, uint64(3), m.Scrubs)

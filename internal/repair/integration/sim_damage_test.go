@@ -513,7 +513,7 @@ func TestSimFlippedBit(t *testing.T) {
 				_, _ = c.Node(1).Get(ctx, fmt.Sprint("key", i))
 			}
 			require.NoError(c.T, probe.Scrub(c.Node(1).DB()))
-			require.NotZero(c.T, sim.CountIncompletePartitions(c))
+			require.NotZero(c.T, countSetAside(c, 1))
 			sim.AwaitDataRecovered(c, time.Minute)
 			for i := range c.Nodes() {
 				require.Equal(c.T, before, sim.LocalRecords(c, i))
