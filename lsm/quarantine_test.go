@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/vfs"
@@ -361,6 +362,7 @@ func tokenInTwoBlocks(t testing.TB) {
 		tree := open(t, blockyOptions(disk))
 		defer tree.Close()
 		require.ErrorIs(t, tree.Scrub(context.Background()), ErrCorrupt)
+		require.NotEmpty(t, tree.Damaged())
 		deleted := 0
 		for i := range keys {
 			r, _, err := tree.ReadToken(tokenOf(i), key(i))
@@ -417,6 +419,7 @@ func TestManyCorruptBlocksGiveOneRange(t *testing.T) {
 
 // TestCrashDuringCopy tries every fault while intact blocks are copied.
 func TestCrashDuringCopy(t *testing.T) {
+	effort.SkipInQuickRun(t)
 	b := newBlockyTable(t)
 	b.corrupt(t, key(1))
 	x := ordeal{
