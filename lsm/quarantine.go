@@ -46,7 +46,7 @@ func (t *Tree) quarantineCorruptTables() (first error) {
 	t.mu.corrupt = nil
 	t.mu.Unlock()
 	for _, f := range suspects {
-		ranges, err := t.quarantineTableLocked(f, nil)
+		ranges, err := quarantineTableLocked(t, f, nil)
 		lost = append(lost, ranges...)
 		if err == nil {
 			continue
@@ -59,20 +59,20 @@ func (t *Tree) quarantineCorruptTables() (first error) {
 		t.mu.Unlock()
 	}
 	<-t.quarantineLock
-	t.notifyOfDamage(lost)
+	notifyOfDamage(t, lost)
 	return first
 }
 
 // quarantineUnreadableTable quarantines f, unless it cannot read tokens outside of expendable.
-func (t *Tree) quarantineUnreadableTable(f *tableFile, expendable base.Spans) error {
+func quarantineUnreadableTable(t *Tree, f *tableFile, expendable base.Spans) error {
 	t.quarantineLock <- struct{}{}
-	lost, err := t.quarantineTableLocked(f, expendable)
+	lost, err := quarantineTableLocked(t, f, expendable)
 	<-t.quarantineLock
-	t.notifyOfDamage(lost)
+	notifyOfDamage(t, lost)
 	return err
 }
 
-func (t *Tree) notifyOfDamage(lost []Range) {
+func notifyOfDamage(t *Tree, lost []Range) {
 	if t.o.OnDamage == nil {
 		return
 	}
@@ -83,13 +83,13 @@ func (t *Tree) notifyOfDamage(lost []Range) {
 
 // quarantineTableLocked replaces f by a copy of its intact blocks, and returns the ranges that are lost. Blocks that
 // cannot be read are given up only within expendable. The caller holds t.quarantineLock.
-func (t *Tree) quarantineTableLocked(f *tableFile, expendable base.Spans) (lost []Range, err error) {
+func quarantineTableLocked(t *Tree, f *tableFile, expendable base.Spans) (lost []Range, err error) {
 	if !f.pinIfLive() {
 		return nil, nil // A compaction has already read and replaced the table.
 	}
 	defer t.unpin(f)
 	for range maxCopyAttempts {
-		lost, err = t.replaceByIntactBlocks(f, expendable)
+		lost, err = replaceByIntactBlocks(t, f, expendable)
 		if !errors.Is(err, errInputsChanged) {
 			break
 		}
@@ -113,7 +113,7 @@ func (f *tableFile) pinIfLive() bool {
 }
 
 // replaceByIntactBlocks makes one attempt of quarantineTableLocked.
-func (t *Tree) replaceByIntactBlocks(f *tableFile, expendable base.Spans) ([]Range, error) {
+func replaceByIntactBlocks(t *Tree, f *tableFile, expendable base.Spans) ([]Range, error) {
 	r := t.runOf(f)
 	if r == nil {
 		return nil, nil
@@ -140,7 +140,7 @@ func (t *Tree) replaceByIntactBlocks(f *tableFile, expendable base.Spans) ([]Ran
 	}
 	sound := base.Spans{f.span()}.Without(bad...).Without(damage.Unreadable...)
 	e := manifest.Edit{Remove: []uint64{f.ID}, Damage: f.lostRanges(dropped.With(sound...))}
-	if err := t.installIntactBlocks(f, dropped, out.tables, e); err != nil {
+	if err := installIntactBlocks(t, f, dropped, out.tables, e); err != nil {
 		return nil, out.abandon(err)
 	}
 	t.stats.quarantined.Add(1)
@@ -158,7 +158,7 @@ func (t *Tree) replaceByIntactBlocks(f *tableFile, expendable base.Spans) ([]Ran
 
 // installIntactBlocks adds the copies of f to edit e, and commits it. It returns errInputsChanged unless f is live, and
 // has the dropped spans that it had when it was copied.
-func (t *Tree) installIntactBlocks(f *tableFile, dropped base.Spans, copies []*tableFile, e manifest.Edit) error {
+func installIntactBlocks(t *Tree, f *tableFile, dropped base.Spans, copies []*tableFile, e manifest.Edit) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
 	r := t.runOf(f)
@@ -186,7 +186,7 @@ func (t *Tree) installIntactBlocks(f *tableFile, dropped base.Spans, copies []*t
 func (f *tableFile) findDamage() (table.Damage, error) {
 	var d table.Damage
 	err := f.readWithoutFilter(func(r *table.Reader) (err error) {
-		d, err = r.FindDamage(f.t.checkStopped)
+		d, err = r.FindDamage(func() error { return checkStopped(f.t) })
 		return err
 	})
 	if away := f.t.files.pathError(); away != nil {
@@ -209,7 +209,7 @@ func (f *tableFile) findDamage() (table.Damage, error) {
 	return d, err
 }
 
-func (t *Tree) checkStopped() error {
+func checkStopped(t *Tree) error {
 	if t.stopped.Load() {
 		return ErrClosed
 	}
@@ -254,7 +254,7 @@ func (o *runWriter) copySpans(f *tableFile, spans base.Spans) error {
 	}
 	if !o.cold {
 		size := int64(f.Bytes)
-		if err := o.t.makeRoomForCopy(size); err != nil {
+		if err := makeRoomForCopy(o.t, size); err != nil {
 			return err
 		}
 		o.t.space.claimed.Add(size)
@@ -284,7 +284,7 @@ func (o *runWriter) copySpans(f *tableFile, spans base.Spans) error {
 func (o *runWriter) copyRecords(it *table.Iter) error {
 	defer it.Close()
 	for it.Next() {
-		if err := o.t.checkStopped(); err != nil {
+		if err := checkStopped(o.t); err != nil {
 			return err
 		}
 		if err := o.add(it.Record()); err != nil {
@@ -296,7 +296,7 @@ func (o *runWriter) copyRecords(it *table.Iter) error {
 
 // makeRoomForCopy checks that n bytes fit, so that a hopeless copy does not take the log's space. The copy may use the
 // room of compactions, which cannot get past the table anyway.
-func (t *Tree) makeRoomForCopy(n int64) error {
+func makeRoomForCopy(t *Tree, n int64) error {
 	if available := t.space.freeBytesWithHeadroom(); available < n {
 		return fmt.Errorf("%w: its intact blocks may take %d bytes, and %d are available", ErrNoSpace, n, available)
 	}
