@@ -52,8 +52,8 @@ func (f DiskFault) String() string {
 	return fmt.Sprintf("DiskFault(%d)", uint8(f))
 }
 
-// NeedsRestart reports whether f can make a write or sync of the write-ahead log fail. The node then accepts no more
-// writes until it is restarted, even if the disk has recovered.
+// NeedsRestart reports whether f can make a sync of the data directory fail. If it does, the node accepts no
+// more writes until it is restarted. Usually another file fails first, and the node resumes once the disk has recovered.
 func (f DiskFault) NeedsRestart() bool {
 	return f == DiskReadOnly || f == DiskFailed || f == DiskFailedSyncs
 }

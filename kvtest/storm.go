@@ -170,7 +170,7 @@ func (s *faultInjector) toggleDiskFault(n *Node) (fault string) {
 	return chosen.String()
 }
 
-// endDiskFault makes the sick node's disk healthy. If the fault needs a restart, it also crashes the node.
+// endDiskFault makes the sick node's disk healthy. If the fault may need a restart, it also crashes the node.
 func (s *faultInjector) endDiskFault() {
 	n := s.sick
 	if n == nil {

@@ -29,9 +29,9 @@
 //	                                                          too many tables: compact them
 //
 // A write is acknowledged and visible once its group is synced (SyncAlways), or once it is in the buffer
-// (SyncEvery, SyncNever). After a failed write or sync of the write-ahead log (WAL), writes return ErrReadOnly and
-// reads continue. On a full volume, writes return ErrNoSpace, and writes that were already acknowledged wait in the
-// buffer.
+// (SyncEvery, SyncNever). After a failed write or sync of the write-ahead log (WAL), writes return ErrReadOnly until
+// the disk works again, and reads continue. On a full volume, writes return ErrNoSpace, and writes that were already
+// acknowledged wait in the buffer.
 //
 // The package does not recover from panics, whether from a broken invariant or a
 // callback in Options. A background panic ends the process like a kill. A caller that

@@ -19,12 +19,11 @@ var (
 	ErrLocked = vfs.ErrLocked
 	// ErrReadOnly means that a disk error keeps the tree from writing. The error wraps the cause. Reads continue.
 	//
-	// If a table could not be read or written, or a file could not be created, writes resume once the disk works
-	// again. After any other failure, such as one of the write-ahead log or the manifest, fix the disk and reopen
-	// the tree. The message says which case applies.
+	// Writes resume once the disk works again. Only if the directory itself could not be synced or was replaced, or a
+	// compaction has found corruption, must the tree be reopened. The message then says so.
 	ErrReadOnly = errors.New("lsm: read-only after a disk error")
-	// ErrUncertain means that the write-ahead log failed during this write, so the next Open may or may not find
-	// it. The error then also matches ErrReadOnly.
+	// ErrUncertain means that the write-ahead log or the manifest failed during this write, so the next Open may or may
+	// not find it. The error then also matches ErrReadOnly.
 	//
 	// Put and Delete write a second time, with a higher timestamp, if a stored record may hide their first write.
 	// If the second write fails, they also return ErrUncertain. A read then shows whether the first write took
@@ -100,6 +99,9 @@ func (t *Tree) flushBlockedError() error {
 
 // walFullError returns the error for new writes while the log waits for a temporary error to pass.
 func (t *Tree) walFullError() error {
+	if err := t.files.writeError(); err != nil {
+		return err // The cause may have changed since the log began to wait.
+	}
 	err := t.lastOutOfResourceError()
 	if isDiskFault(err) {
 		return err

@@ -97,9 +97,8 @@ func TestExhausted(t *testing.T) {
 	}
 }
 
-// TestFailedSyncIsFinal: a sync that fails for want of space or memory ends all writing,
-// and nobody is told to wait.
-func TestFailedSyncIsFinal(t *testing.T) {
+// TestFailedSyncIsNoShortage: a sync that fails for want of space or memory is not repeated, and nobody is told to wait.
+func TestFailedSyncIsNoShortage(t *testing.T) {
 	for _, errno := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.ENOMEM} {
 		disk := vfs.NewMem(1)
 		var fails atomic.Bool
@@ -120,7 +119,7 @@ func TestFailedSyncIsFinal(t *testing.T) {
 				break
 			}
 		}
-		require.ErrorIs(t, tree.Close(), ErrReadOnly)
+		require.NoError(t, tree.Close())
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -18,7 +19,7 @@ import (
 // KVSTORE_THOROUGH=1, and for some of them torture.
 //
 //	S1   torn tail, damage in the log     wal: TestDamage (x), TestLazyTail; TestEveryBit (x), TestEveryCut (x), TestDamagedLog
-//	S2   a sync fails                     TestFailedSync (x), TestEditOnlyInPageCache, TestFailedFirstGroup, the ordeals (x)
+//	S2   a sync fails                     TestFailedSync (x), TestResume, TestEditOnlyInPageCache, TestFailedFirstGroup, the ordeals (x)
 //	S3   full disk                        TestQuota (x), TestNoSpace, TestReserve, TestOpenWithoutRoom, TestColdFull, TestSmallVolume (a real one); manifest: TestFullVolume
 //	S4   bit rot                          TestEveryBit (x), TestRestoreRefuses (x), TestManyFlips, TestBitRot, TestScrub; table, manifest: TestEveryBit... (x)
 //	     a read fails                     TestUnreadable, TestUnreadableTableIsKept, TestPassingDiskFault
@@ -65,7 +66,7 @@ func failedSyncs(t testing.TB, pages vfs.Pages, step, value int) {
 		if value > minMemtableBytes/10 {
 			fault = keepNewFilesFailing(fault)
 		}
-		tree, err := Open("db", small(vfs.Faulty(w.disk, fault)))
+		tree, err := Open("db", small(vfs.Faulty(w.disk, withoutResuming(fault))))
 		if err != nil {
 			require.ErrorIs(t, err, vfs.ErrInjected)
 			refused++
@@ -100,6 +101,21 @@ func failedSyncs(t testing.TB, pages vfs.Pages, step, value int) {
 		}
 	}
 	t.Logf("%d failed syncs under a running tree, %d during Open", opened, refused)
+}
+
+// withoutResuming keeps a tree from writing a new manifest after the fault, so that the next Open finds what the fault has left.
+func withoutResuming(fault vfs.Hook) vfs.Hook {
+	var failed atomic.Bool
+	return func(op vfs.Op) error {
+		if failed.Load() && op.Kind == vfs.OpCreate && op.Name == "db/"+base.ManifestTmpName {
+			return vfs.ErrInjected
+		}
+		err := fault(op)
+		if err != nil {
+			failed.Store(true)
+		}
+		return err
+	}
 }
 
 // keepNewFilesFailing repeats a failed sync of a table or a new segment for all later ones. A tree whose memtables are full
@@ -146,14 +162,14 @@ func editOnlyInPageCache(t testing.TB) {
 	var tree *Tree
 	var armed atomic.Bool
 	put := make(chan error, 1)
-	tree = open(t, small(vfs.Faulty(disk, func(op vfs.Op) error {
+	tree = open(t, small(vfs.Faulty(disk, withoutResuming(func(op vfs.Op) error {
 		if op.Kind.Syncs() && strings.HasPrefix(op.Name, "db/manifest") && armed.CompareAndSwap(true, false) {
 			// After a short log Open makes an edit of its own, which writes the page again.
 			put <- tree.Put(key(30), make([]byte, 2*minMemtableBytes/shortLogDivisor))
 			return &vfs.SyncError{Pages: vfs.PagesKept, Err: vfs.ErrInjected}
 		}
 		return nil
-	})))
+	}))))
 	for i := range 30 {
 		require.NoError(t, tree.Put(key(i), key(i)))
 	}

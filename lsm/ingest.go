@@ -15,8 +15,9 @@ import (
 
 // Ingest writes records directly to tables, bypassing the write-ahead log and the memtable. The records must be in
 // (token, key) order, with each key at most once. They are merged with existing data, as in Apply. On success all
-// of them are visible and durable, and after an error none is. Ingest does not retain a record after it requests
-// the next. ErrOverloaded means that compactions are behind; try again later.
+// of them are visible and durable, and after an error none is, although a crash soon after ErrUncertain may bring
+// them all back. Ingest does not retain a record after it requests the next. ErrOverloaded means that compactions are
+// behind; try again later.
 func (t *Tree) Ingest(records iter.Seq[Record]) error {
 	return t.Import(func(in *Intake) error {
 		for r := range records {
@@ -89,9 +90,15 @@ func (t *Tree) installIngestedTables(layers [][]*tableFile) error {
 	for _, r := range extended {
 		files = append(files, r.files...)
 	}
-	return t.editAndInvalidateCache(from, func() error {
+	hasFailedBefore := t.manifest.Err() != nil
+	err := t.editAndInvalidateCache(from, func() error {
 		return t.commitEditLocked(e, func(v *version) { v.replaceRuns(extended, files) })
 	})
+	if err != nil && !hasFailedBefore && t.manifest.Err() != nil {
+		// A crash before the manifest is written again may leave the edit in force.
+		return fmt.Errorf("%w: %w", ErrUncertain, err)
+	}
+	return err
 }
 
 // assignIngestedTablesToRun sets the level and run of newly ingested tables, which must be sorted and belong to one
@@ -153,6 +160,9 @@ func (t *Tree) isTooLargeForLevel0(tables []*tableFile) bool {
 func (t *Tree) handleIngestError(err error) error {
 	if errors.Is(err, ErrInvalid) || errors.Is(err, ErrKeyTooLarge) || errors.Is(err, ErrValueTooLarge) {
 		return err
+	}
+	if errors.Is(err, ErrUncertain) {
+		return err // The failure of the manifest was already handled.
 	}
 	return t.handleCompactionError(err)
 }

@@ -161,7 +161,7 @@ func (x *ordeal) syncs(t *testing.T) int {
 				return &vfs.SyncError{Pages: pages, Err: vfs.ErrInjected}
 			})
 			at := fmt.Sprintf("sync %d, pages %v", i, pages)
-			tree, err := Open("db", x.options(vfs.Faulty(disk, fail)))
+			tree, err := Open("db", x.options(vfs.Faulty(disk, withoutResuming(fail))))
 			done := false
 			if err == nil {
 				if err = x.act(tree); err == nil {

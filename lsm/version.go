@@ -33,6 +33,7 @@ type memTable struct {
 	firstSegment    uint64
 	segments        int                        // number of WAL segments; owned by logLoop
 	earlierLogBytes int64                      // bytes in all but the last segment; owned by logLoop
+	keepsLog        bool                       // its flush releases no segment; set before it is frozen
 	logBytes        atomic.Int64               // approximate WAL size of all its records
 	flushed         chan struct{}              // closed when the flush is complete
 	flushAwaited    atomic.Bool                // a Flush call waits for this memtable

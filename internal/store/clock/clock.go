@@ -329,7 +329,7 @@ func (c *Clock) IssueTimestampUnlessStalled(
 		if errors.Is(r.err, errs.Uncertain) {
 			// The clock's new upper bound may or may not have been saved, but the client's write has certainly not
 			// begun. Return a definite error instead of an unknown outcome.
-			return 0, fmt.Errorf("%w: the log failed before the write was stamped; check the disk and reopen the node (%s)",
+			return 0, fmt.Errorf("%w: the log failed before the write was stamped; check the disk (%s)",
 				errs.ReadOnly, errs.RootCause(r.err))
 		}
 		if r.err != nil {

@@ -122,6 +122,19 @@ var diskRows = []row{
 		remedy: func(w *world) { w.mendDisk(w.speaker("before it has to refuse writes")) },
 	},
 	{
+		name: "the write-ahead log cannot be synced",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.refuse(2, vfs.OpSyncData, ".log", syscall.EIO)
+			time.Sleep(time.Minute)
+		},
+		says: []string{"writes resume by themselves"},
+		remedy: func(w *world) {
+			w.diskFaults[w.culprit("%s takes no writes")].Store(nil)
+			w.await("writes to resume", func() bool { return !w.lists("no-writes") })
+		},
+	},
+	{
 		name: "a clean-up job deletes the write-ahead log",
 		cause: func(w *world) {
 			w.form(0, 1, 2)

@@ -52,8 +52,8 @@ func sickDisk(s *sim, h *harm) func() {
 	s.FailDisk(node, fault)
 	return func() {
 		if fault.NeedsRestart() {
-			s.cutPower(node)
-			defer s.Restart(node)
+			endLogFailure(s, h)
+			return
 		}
 		s.FailDisk(node, kvtest.DiskHealthy)
 	}

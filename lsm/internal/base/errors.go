@@ -13,6 +13,9 @@ var (
 	ErrUnreadable = errors.New("lsm: file cannot be read; look for errors of its device")
 	// ErrUnwritable is matched by the errors that Unwritable returns.
 	ErrUnwritable = errors.New("lsm: a new file cannot be written")
+	// ErrDirSync marks a failed sync of a directory. It is never temporary, because the kernel may have dropped the
+	// entry of any new file.
+	ErrDirSync = errors.New("lsm: syncing the directory")
 	// ErrTruncated means that another program has shortened a file. Its text follows the file's name.
 	ErrTruncated = errors.New("was truncated")
 	// ErrIncompatible means that a file needs a newer version of this library, or an encryption key that was not

@@ -24,8 +24,16 @@ const (
 	GroupSync = true
 	// GroupVisible hides synchronous writes from readers until their group commit is durable.
 	GroupVisible = true
-	// FailedSync stops all writes permanently after the first failed WAL sync.
+	// FailedSync abandons a WAL segment after its first failed sync.
 	FailedSync = true
+	// RewindLog continues a failed WAL behind its last durable group commit.
+	RewindLog = true
+	// FlushUnsynced flushes the unsynced writes of a failed WAL segment before the next segment is started.
+	FlushUnsynced = true
+	// KeepUndecided keeps all files that a failed manifest edit may name, until the manifest is written again.
+	KeepUndecided = true
+	// ResumeDelay delays writes for longer each time that a disk fails again soon after they have resumed.
+	ResumeDelay = true
 	// SegmentSync syncs a WAL segment before the next segment is started.
 	SegmentSync = true
 	// TornOrDamaged treats invalid WAL data as corruption if later data proves that it was once durable.

@@ -13,6 +13,10 @@ var (
 	GroupSync      = true
 	GroupVisible   = true
 	FailedSync     = true
+	RewindLog      = true
+	FlushUnsynced  = true
+	KeepUndecided  = true
+	ResumeDelay    = true
 	SegmentSync    = true
 	TornOrDamaged  = true
 	LogEnd         = true
@@ -44,6 +48,10 @@ var switches = map[string]*bool{
 	"GroupSync":      &GroupSync,
 	"GroupVisible":   &GroupVisible,
 	"FailedSync":     &FailedSync,
+	"RewindLog":      &RewindLog,
+	"FlushUnsynced":  &FlushUnsynced,
+	"KeepUndecided":  &KeepUndecided,
+	"ResumeDelay":    &ResumeDelay,
 	"SegmentSync":    &SegmentSync,
 	"TornOrDamaged":  &TornOrDamaged,
 	"LogEnd":         &LogEnd,
