@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/lsm/internal/defences"
 )
 
-// After a failed write or sync, the kernel may have dropped a file's dirty pages. A failed WAL segment or manifest is
+// After a failed sync, the kernel may have dropped a file's dirty pages. A failed WAL segment or manifest is
 // therefore never written again. It counts as lost, and the fileGuard saves its data from memory (see lostfiles.go):
 //
 //  1. It writes a new manifest, which undoes any failed edit. Until then, the tree creates and removes no table or segment.

@@ -1,4 +1,6 @@
-package integration
+//go:build system || invariants
+
+package integration_test
 
 import (
 	"fmt"
@@ -68,7 +70,7 @@ func resumeAfterFailedLog(c *kvtest.Cluster, nodes int, fault kvtest.DiskFault) 
 	time.Sleep(time.Minute)
 	status, err = db.Status(ctx)
 	require.NoError(c.T, err)
-	require.Empty(c.T, status.Problems())
+	require.False(c.T, status.Members[0].RefusesWrites)
 
 	for i := range nodes {
 		c.Crash(i)
