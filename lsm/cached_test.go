@@ -297,7 +297,7 @@ func TestCacheShowsSynced(t *testing.T) {
 		require.Equal(t, want, string(r.Value))
 	}
 	armed.Store(false)
-	require.ErrorIs(t, tree.Close(), ErrReadOnly)
+	require.NoError(t, tree.Close())
 }
 
 // TestTicketFirst: a write that comes before the version of a read, but after its

@@ -150,9 +150,7 @@ func (w *world) play() {
 	if w.Fault.recursWhenIdle {
 		w.injectFault(noticedWithin)
 	}
-	if !w.Fault.needsRestart || w.Scope == OneNode {
-		w.checkReadable("without a restart")
-	}
+	w.checkReadable("without a restart")
 	w.restartAllNodes()
 	w.checkReadable("after a restart")
 }
@@ -208,9 +206,7 @@ func (w *world) serveThroughFault() {
 			w.checkService(e, began+adaptsWithin, ended)
 		}
 	}
-	if !w.Fault.needsRestart || w.Scope == OneNode {
-		w.awaitRecovery(t, ended)
-	}
+	w.awaitRecovery(t, ended)
 }
 
 func (w *world) openEntrances() (entrances []*entrance, stopServers func()) {
@@ -268,15 +264,13 @@ func (w *world) awaitRecovery(t *traffic, faultEnded time.Duration) {
 	}
 }
 
-// describeRecentFlaw returns "" if all nodes are ready and have served all recent calls. A node whose write-ahead log
-// has failed need not be ready.
+// describeRecentFlaw returns "" if all nodes are ready and have served all recent calls.
 func (w *world) describeRecentFlaw(t *traffic) string {
 	for _, e := range t.entrances {
 		if count := e.count(w.Now()-flawlessFor, w.Now()-slowCall, false); count.bad > 0 {
 			return fmt.Sprintf("at %s %v", e.name, count)
 		}
-		needsRestart := w.Fault.needsRestart && e.node == w.sickNodes()[0].DB()
-		if !e.isReady.Load() && !needsRestart {
+		if !e.isReady.Load() {
 			return fmt.Sprintf("%s is not ready: %v", e.name, e.node.Health(w.T.Context()))
 		}
 	}

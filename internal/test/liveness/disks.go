@@ -34,7 +34,7 @@ func failingDisk(fault kvtest.DiskFault) Fault {
 		w.FailDisk(node, fault)
 		return func() { w.FailDisk(node, kvtest.DiskHealthy) }
 	}
-	return Fault{Name: fault.String(), strikes: anywhere, needsRestart: fault.NeedsRestart(), begin: begin}
+	return Fault{Name: fault.String(), strikes: anywhere, begin: begin}
 }
 
 func unwritableDisk(fault kvtest.DiskFault) Fault {

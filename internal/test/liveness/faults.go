@@ -17,8 +17,6 @@ type Fault struct {
 	strikes []Scope
 	// blocksWrites is set if the disk accepts no values while the fault lasts.
 	blocksWrites bool
-	// needsRestart is set if the fault makes the write-ahead log fail.
-	needsRestart bool
 	// recursWhenIdle makes the fault strike again after the last call, since further writes would hide its damage.
 	recursWhenIdle bool
 	// configure, if not nil, changes each node's options.
