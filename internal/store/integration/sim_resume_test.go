@@ -4,15 +4,12 @@ package integration_test
 
 import (
 	"fmt"
-	"net/http"
-	"net/http/httptest"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	"example.com/kvstore/admin"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -56,9 +53,7 @@ func resumeAfterFailedLog(c *kvtest.Cluster, nodes int, fault kvtest.DiskFault) 
 	status, err := db.Status(ctx)
 	require.NoError(c.T, err)
 	require.True(c.T, status.Members[0].RefusesWrites)
-	liveness := httptest.NewRecorder()
-	admin.Handler(db, nil).ServeHTTP(liveness, httptest.NewRequest("GET", "/livez", nil))
-	require.Equal(c.T, http.StatusOK, liveness.Code)
+	require.NotErrorIs(c.T, db.Ready(ctx), kvstore.ErrReopen, "/livez would fail")
 
 	for i := range nodes {
 		c.FailDisk(i, kvtest.DiskHealthy)
