@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -45,7 +46,7 @@ func resumeAfterFailedLog(c *kvtest.Cluster, nodes int, fault kvtest.DiskFault) 
 
 	_, err = db.Put(ctx, "refused", nil)
 	require.ErrorIs(c.T, err, kvstore.ErrReadOnly)
-	require.NotErrorIs(c.T, err, kvstore.ErrUncertain)
+	require.NotErrorIs(c.T, err, errs.Uncertain)
 	require.NotRegexp(c.T, "reopen|restart", err.Error())
 	if nodes == 1 {
 		require.ErrorContains(c.T, db.Health(ctx), "takes no writes")
