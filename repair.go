@@ -8,6 +8,7 @@ import (
 	"iter"
 	"slices"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/repair"
 )
@@ -54,6 +55,15 @@ func (db *DB) repairWithNode(ctx context.Context, v *cluster.View, n *cluster.No
 			r, err = db.repair.ExchangeWithRetries(ctx, n.UID, piece)
 			return err
 		})
+		shared := db.cluster.View().PartitionsSharedWith(n.UID)
+		if errors.Is(err, errs.NotOwner) && shared.Len() > 0 && piece.Partitions.Without(shared).Len() > 0 {
+			// Some partitions have moved away from one of the two nodes, so only the others are left to compare.
+			piece.Partitions = piece.Partitions.Intersect(shared)
+			err = nil
+		} else if err == nil {
+			piece.Partitions = piece.Partitions.Without(r.FinishedPartitions(v, piece.Partitions))
+			piece.From = r.End + 1
+		}
 		p.Differed = r.Tokens
 		p.Sent = r.Sent
 		p.Received = r.Received
@@ -61,8 +71,7 @@ func (db *DB) repairWithNode(ctx context.Context, v *cluster.View, n *cluster.No
 		if err != nil {
 			return yield(p, fmt.Errorf("kvstore: repair with %s: %w", n.ID, err)) && ctx.Err() == nil && !errors.Is(err, ErrClosed)
 		}
-		p.Partitions = r.FinishedPartitions(v, piece.Partitions).Len()
-		piece.From = r.End + 1
+		p.Partitions = p.Total - piece.Partitions.Len()
 		if !yield(p, nil) || ctx.Err() != nil {
 			return false
 		}

@@ -249,14 +249,53 @@ tests:
       - {eval_time: 50m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 65m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
 
-  - name: a move takes seven hours
+  - name: a rebuild takes two days, and five hours for each partition
+    interval: 5m
+    input_series:
+      - {series: 'kvstore_catch_up_age_seconds{job="db",instance="n1"}', values: 0+300x576}
+      - {series: 'kvstore_catch_up_stall_seconds{job="db",instance="n1"}', values: 5x576}
+      - {series: 'kvstore_incomplete_partitions{job="db",instance="n1"}', values: 10x59 9x59 8x59 7x59 6x59 5x59 4x59 3x59 2x59 1x59}
+    promql_expr_test:
+      - {eval_time: 2d, expr: 'count(last_over_time(ALERTS{alertname="KvstoreCatchUpSlow"}[2d]))', exp_samples: []}
+
+  - name: the source of a rebuild is down for an hour, while other exchanges go on
     interval: 1m
     input_series:
-      - {series: 'kvstore_move_age_seconds{job="db",instance="n1"}', values: 0+60x420 0x10}
+      - {series: 'kvstore_catch_up_age_seconds{job="db",instance="n1"}', values: 0+60x200}
+      - {series: 'kvstore_catch_up_stall_seconds{job="db",instance="n1"}', values: 5x119 0+60x60 5x19}
+      - {series: 'kvstore_exchange_bytes_total{job="db",instance="n1"}', values: 0+7000x200}
     promql_expr_test:
-      - {eval_time: 6h, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: []}
-      - {eval_time: 6h30m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
-      - {eval_time: 7h5m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 2h40m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 2h50m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 3h5m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
+
+  - name: a move takes two days
+    interval: 5m
+    input_series:
+      - {series: 'kvstore_move_age_seconds{job="db",instance="n1"}', values: 0+300x576}
+      - {series: 'kvstore_move_received_bytes_total{job="db",instance="n1"}', values: 0+1000000000x576}
+    promql_expr_test:
+      - {eval_time: 2d, expr: 'count(last_over_time(ALERTS{alertname="KvstoreMoveSlow"}[2d]))', exp_samples: []}
+
+  - name: the source of a move is down for an hour
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_move_age_seconds{job="db",instance="n1"}', values: 0+60x200}
+      - {series: 'kvstore_move_received_bytes_total{job="db",instance="n1"}', values: 0+1000x119 120000x60 121000+1000x19}
+    promql_expr_test:
+      - {eval_time: 2h40m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 2h50m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 3h5m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: []}
+
+  - name: a move never receives anything
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_move_age_seconds{job="db",instance="n1"}', values: 0+60x60 0x10}
+      - {series: 'kvstore_move_received_bytes_total{job="db",instance="n1"}', values: 0x70}
+    promql_expr_test:
+      - {eval_time: 40m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 50m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 65m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: []}
 
   - name: compactions wait for seven hours
     interval: 1m

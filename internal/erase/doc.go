@@ -10,7 +10,8 @@
 //  5. Rewrite. Each member replaces its write-ahead log and its tables.
 //
 // The package adds no replication rule, and purges nothing that a normal compaction could not. It keeps its state in
-// memory, so a restart of any member fails the call. A standby that joins meanwhile catches up before stage 4 or 5.
+// memory, so a restart of an owner fails the call. A standby that joins or restarts meanwhile catches up before stage 4
+// or 5, and one that leaves is dropped.
 //
 //	drive.go      the node that leads all members through the stages
 //	member.go     the requests that start and poll a stage, and how a member answers them

@@ -4,8 +4,6 @@ import (
 	"path"
 	"strings"
 	"time"
-
-	"example.com/kvstore/internal/cluster"
 )
 
 // Result describes a finished DB.Compact call. See kvstore.CompactResult for its fields.
@@ -18,23 +16,23 @@ type Result struct {
 }
 
 // newResult combines the members' reports of the first stage. firstStage[i] belongs to members[i].
-func newResult(began time.Time, members []cluster.Node, firstStage []memberProgress) Result {
+func newResult(began time.Time, members []*memberProgress) Result {
 	result := Result{Began: began, SetAside: map[string]string{}, OtherColdDirs: map[string][]string{}}
 	// Members may share a cold directory, and then see each other's subdirectories.
 	inUse := map[string]bool{}
-	for _, m := range firstStage {
-		inUse[path.Base(m.report.ColdSubdir)] = true
+	for _, m := range members {
+		inUse[path.Base(m.firstReport.ColdSubdir)] = true
 	}
-	for i, m := range firstStage {
-		id := members[i].ID
+	for _, m := range members {
+		id := m.node.ID
 		result.Members = append(result.Members, id)
-		result.ArchiveKeep = max(result.ArchiveKeep, m.report.ArchiveKeep)
-		if m.report.SetAside != "" {
-			result.SetAside[id] = m.report.SetAside
+		result.ArchiveKeep = max(result.ArchiveKeep, m.firstReport.ArchiveKeep)
+		if m.firstReport.SetAside != "" {
+			result.SetAside[id] = m.firstReport.SetAside
 		}
-		for name := range strings.FieldsSeq(m.report.OtherColdSubdirs) {
+		for name := range strings.FieldsSeq(m.firstReport.OtherColdSubdirs) {
 			if !inUse[name] {
-				result.OtherColdDirs[id] = append(result.OtherColdDirs[id], path.Join(path.Dir(m.report.ColdSubdir), name))
+				result.OtherColdDirs[id] = append(result.OtherColdDirs[id], path.Join(path.Dir(m.firstReport.ColdSubdir), name))
 			}
 		}
 	}

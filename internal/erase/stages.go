@@ -24,8 +24,12 @@ var stages = [...]struct {
 	{"rewriting files", (*localErasureJob).rewriteFiles},
 }
 
-// hintStage is the index of the stage "delivering hints".
-const hintStage = 3
+const (
+	// hintStage is the index of the stage "delivering hints".
+	hintStage = 3
+	// rewriteStage is the index of the last stage, "rewriting files".
+	rewriteStage = 4
+)
 
 // recheckInterval is how often a stage checks the condition that it waits for.
 const recheckInterval = 500 * time.Millisecond

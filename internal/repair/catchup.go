@@ -65,6 +65,10 @@ func (r *Repair) catchUpLoop() {
 			return v.PartitionsSharedWith(uid) == nil || purpose == afterRecovery
 		})
 		r.removeFinishedRepairRequests()
+		if !r.PartitionsAwaitingRepair().Overlaps(v.Owned.Without(r.store.Damage.IncompletePartitions())) {
+			// Any remaining requests wait for a move or a recovery, which is judged by its own progress.
+			r.requestProgress.record()
+		}
 		var next *peerRepairState
 		for _, uid := range r.antiEntropyPeers(v) {
 			if all[uid] == nil {
@@ -128,7 +132,11 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 		return
 	}
 	for x.canContinueNow() {
+		from := x.remaining.From
 		r.requests.markRepairedFromPeer(r.exchangeNextChunk(x, peer.uid), peer.uid, x.cutoff)
+		if x.remaining.From != from {
+			r.requestProgress.record()
+		}
 		r.removeFinishedRepairRequests()
 	}
 }

@@ -47,7 +47,7 @@ func (r *Repair) serveExchange(q cluster.Request) {
 // the requested token range if the scan reaches its record or time limit.
 func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline time.Time) (reply []byte, err error) {
 	switch {
-	case o.Epoch != v.Number:
+	case v.ChangedSince(o.Epoch).Len() > 0:
 		return nil, errs.Stale
 	case o.Patient && r.needsCrossDataCentreRepair(v, o.From):
 		return nil, errs.Overloaded

@@ -31,34 +31,48 @@ type recoveryAttempt struct {
 	horizons []vclock.Dot
 }
 
-// findAttemptToResume looks for a failed attempt to recover the same partitions from the same owners as f. It returns
-// that attempt with its progress, or f if there is none. It discards the failed attempts that f makes obsolete.
+// findAttemptToResume looks for a failed attempt to recover some of f's partitions from the same owners. It returns
+// that attempt with its progress, or f if there is none. It discards the failed attempts that the result makes obsolete.
 func (r *Repair) findAttemptToResume(f *recoveryAttempt) *recoveryAttempt {
-	if i := slices.IndexFunc(r.failedRecoveries, f.isSameRecoveryAs); i >= 0 {
+	for _, old := range r.failedRecoveries {
+		old.partitions = old.partitions.Without(r.store.OutdatedPartitions(old.generation))
+	}
+	if i := slices.IndexFunc(r.failedRecoveries, f.canResume); i >= 0 {
 		f = r.failedRecoveries[i]
 	}
 	r.failedRecoveries = slices.DeleteFunc(r.failedRecoveries, func(old *recoveryAttempt) bool {
-		return old.generation != f.generation || old.partitions.Overlaps(f.partitions)
+		return old.partitions.Len() == 0 || old.partitions.Overlaps(f.partitions)
 	})
 	return f
 }
 
-func (f *recoveryAttempt) isSameRecoveryAs(other *recoveryAttempt) bool {
-	sameSources := slices.Equal(f.damaged, other.damaged) && slices.Equal(f.intact, other.intact)
-	samePartitions := slices.Equal(f.partitions.List(), other.partitions.List())
-	sameLoss := f.generation == other.generation && f.fencedUpTo == other.fencedUpTo
-	return sameLoss && f.horizonKept == other.horizonKept && sameSources && samePartitions
+func (f *recoveryAttempt) canResume(old *recoveryAttempt) bool {
+	sameSources := slices.Equal(f.damaged, old.damaged) && slices.Equal(f.intact, old.intact)
+	isPart := old.partitions.Len() > 0 && old.partitions.Without(f.partitions).Len() == 0
+	return f.fencedUpTo == old.fencedUpTo && f.horizonKept == old.horizonKept && sameSources && isPart
 }
 
 // fetchLostPartitions runs anti-entropy with each source. It returns each partition's lowest tombstone GC horizon
 // among the sources with intact data, or zero horizons if there is no such source.
 func (r *Repair) fetchLostPartitions(f *recoveryAttempt) (gcHorizons []vclock.Dot, _ error) {
+	afterChunk := func(result ExchangeResult, err error) error {
+		if err == nil {
+			r.recoveryProgress.record()
+		}
+		return f.recordChunkResult(result, err)
+	}
+	list := f.partitions.List()
+	if _, last := r.store.Place().Tokens(int(list[len(list)-1])); f.from > last {
+		// The current source had reached a later partition, which has been dropped from the attempt.
+		f.sourcesDone++
+		f.from = 0
+	}
 	for sources := slices.Concat(f.damaged, f.intact); f.sourcesDone < len(sources); f.sourcesDone++ {
 		chunk := ExchangeChunk{Purpose: recoverFromIntact, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
 		if !f.isCurrentSourceIntact() {
 			chunk.Purpose = recoverFromDamaged
 		}
-		if err := r.exchangeAllChunks(sources[f.sourcesDone], chunk, recoveryTries, f.recordChunkResult); err != nil {
+		if err := r.exchangeAllChunks(sources[f.sourcesDone], chunk, recoveryTries, afterChunk); err != nil {
 			if !requiresRecoveryRestart(err) {
 				r.failedRecoveries = append(r.failedRecoveries, f)
 			}

@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"math"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -56,6 +57,11 @@ type Repair struct {
 	// is the end of that pause.
 	lastHint atomic.Int64
 
+	// These fields hold when the recovery of lost data, and the repair of missed writes, last advanced.
+	recoveryProgress, requestProgress progressTime
+	// lastMovedBytes is how much rebalancing had received when recoveryLoop last looked. Only that loop uses it.
+	lastMovedBytes uint64
+
 	timeouts exchangeTimeouts
 	// failedRecoveries holds the interrupted recoveries that can be resumed. Only recoveryLoop uses it.
 	failedRecoveries []*recoveryAttempt
@@ -94,6 +100,28 @@ func (r *Repair) Start() {
 func (r *Repair) TimeSinceFallingBehind() time.Duration {
 	now := run.Now()
 	return max(r.recovering.Age(now), r.requests.pendingAge.Age(now))
+}
+
+// TimeWithoutProgress returns how long this node has been behind the other owners without getting any further.
+func (r *Repair) TimeWithoutProgress() time.Duration {
+	now := run.Now()
+	recovery := min(r.recovering.Age(now), r.recoveryProgress.age(now))
+	requests := min(r.requests.pendingAge.Age(now), r.requestProgress.age(now))
+	return max(recovery, requests)
+}
+
+// A progressTime holds the time at which a job last advanced. It is safe for concurrent use.
+type progressTime struct{ last atomic.Pointer[time.Time] }
+
+func (p *progressTime) record() { p.last.Store(new(run.Now())) }
+
+// age returns the time since the job last advanced, which is unlimited if it never has.
+func (p *progressTime) age(now time.Time) time.Duration {
+	last := p.last.Load()
+	if last == nil {
+		return math.MaxInt64
+	}
+	return max(now.Sub(*last), 0)
 }
 
 // newRandomID returns an ID that is very likely unique across all nodes.

@@ -218,14 +218,14 @@ func (d *DataLossTracker) ClearLossesOfUnownedPartitions() error {
 }
 
 // MarkRecovered records that the partitions have all their data again, and adopts the GC horizons of the replicas
-// that supplied it. It fails if the epoch has changed or more data was lost during the recovery.
+// that supplied it. It fails if their owners have changed or more data was lost during the recovery.
 func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizons []vclock.Dot, began EpochAndLossCount) error {
 	s := d.store
 	t := d.store.Horizons.currentTable()
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	if err := s.CheckNoEpochChangeOrLoss(began); err != nil {
-		return err
+	if partitions.Overlaps(s.OutdatedPartitions(began)) {
+		return s.CheckNoEpochChangeOrLoss(began)
 	}
 	if defences.HealBlanket {
 		if err := s.Ballots.raiseRangePromisesLocked(partitions, l.UpTo, s.Place().canRecoverWithoutAllOwners(partitions)); err != nil {

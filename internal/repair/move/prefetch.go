@@ -96,10 +96,10 @@ func (f *pagePrefetcher) close() {
 	f.fetching.Wait()
 }
 
-// hasMore reports whether there are more pages to fetch. It returns false once the membership epoch changes or this
+// hasMore reports whether there are more pages to fetch. It returns false once any owners change or this
 // node loses data.
 func (f *pagePrefetcher) hasMore() bool {
-	return len(f.queue) > 0 && f.ctx.Err() == nil && f.mover.store.CheckNoEpochChangeOrLoss(f.began) == nil
+	return len(f.queue) > 0 && f.ctx.Err() == nil && f.mover.store.CheckNoOwnerChangeOrLoss(f.began) == nil
 }
 
 // next returns the next page. If the fetch failed, it returns nil and skips the rest of that partition.

@@ -113,6 +113,8 @@ var nodeMetrics = []metricDef[*kvstore.Metrics]{
 		func(r *kvstore.Metrics) any { return r.HorizonAge.Seconds() }},
 	{"catch_up_age_seconds", "How long this node has been missing data.",
 		func(r *kvstore.Metrics) any { return r.CatchUpAge.Seconds() }},
+	{"catch_up_stall_seconds", "How long this node has been missing data without making progress.",
+		func(r *kvstore.Metrics) any { return r.CatchUpStall.Seconds() }},
 	{"move_age_seconds", "How long this node has had partitions to fetch for rebalancing.",
 		func(r *kvstore.Metrics) any { return r.MoveAge.Seconds() }},
 	{"damages_total", "Detected losses of local data.", func(r *kvstore.Metrics) any { return r.Damages }},
