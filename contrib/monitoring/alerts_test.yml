@@ -1,4 +1,4 @@
-# Tests of alerts.yml, for "promtool test rules". Each series has one value a minute.
+# Tests of alerts.yml, for "promtool test rules". Each series has one value for each interval.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -249,14 +249,17 @@ tests:
       - {eval_time: 50m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 65m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
 
-  - name: a rebuild takes two days, and five hours for each partition
+  - name: a rebuild and a move take two days, and five hours for each partition
     interval: 5m
     input_series:
       - {series: 'kvstore_catch_up_age_seconds{job="db",instance="n1"}', values: 0+300x576}
       - {series: 'kvstore_catch_up_stall_seconds{job="db",instance="n1"}', values: 5x576}
       - {series: 'kvstore_incomplete_partitions{job="db",instance="n1"}', values: 10x59 9x59 8x59 7x59 6x59 5x59 4x59 3x59 2x59 1x59}
+      - {series: 'kvstore_move_age_seconds{job="db",instance="n1"}', values: 0+300x576}
+      - {series: 'kvstore_move_received_bytes_total{job="db",instance="n1"}', values: 0+1000000000x576}
     promql_expr_test:
       - {eval_time: 2d, expr: 'count(last_over_time(ALERTS{alertname="KvstoreCatchUpSlow"}[2d]))', exp_samples: []}
+      - {eval_time: 2d, expr: 'count(last_over_time(ALERTS{alertname="KvstoreMoveSlow"}[2d]))', exp_samples: []}
 
   - name: the source of a rebuild is down for an hour, while other exchanges go on
     interval: 1m
@@ -268,14 +271,6 @@ tests:
       - {eval_time: 2h40m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
       - {eval_time: 2h50m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 3h5m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
-
-  - name: a move takes two days
-    interval: 5m
-    input_series:
-      - {series: 'kvstore_move_age_seconds{job="db",instance="n1"}', values: 0+300x576}
-      - {series: 'kvstore_move_received_bytes_total{job="db",instance="n1"}', values: 0+1000000000x576}
-    promql_expr_test:
-      - {eval_time: 2d, expr: 'count(last_over_time(ALERTS{alertname="KvstoreMoveSlow"}[2d]))', exp_samples: []}
 
   - name: the source of a move is down for an hour
     interval: 1m

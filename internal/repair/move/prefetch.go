@@ -96,10 +96,9 @@ func (f *pagePrefetcher) close() {
 	f.fetching.Wait()
 }
 
-// hasMore reports whether there are more pages to fetch. It returns false once any owners change or this
-// node loses data.
+// hasMore reports whether there are more pages to fetch. It returns false once the stream must be planned again.
 func (f *pagePrefetcher) hasMore() bool {
-	return len(f.queue) > 0 && f.ctx.Err() == nil && f.mover.store.CheckNoOwnerChangeOrLoss(f.began) == nil
+	return len(f.queue) > 0 && f.ctx.Err() == nil && f.isPlanCurrent()
 }
 
 // next returns the next page. If the fetch failed, it returns nil and skips the rest of that partition.
