@@ -24,7 +24,7 @@ func TestOnlyAMemberThatDoesNoWorkIsStalled(t *testing.T) {
 				time.Sleep(time.Minute)
 				step()
 				body, _ := json.Marshal(j.report)
-				err = c.recordMemberReply(&member, "a", cluster.Answer{Body: append(new(replica.Reply).AppendHead(nil), body...)})
+				err = c.recordMemberReply(&member, cluster.Answer{Body: append(new(replica.Reply).AppendHead(nil), body...)})
 			}
 			return err
 		}

@@ -10,9 +10,9 @@ import (
 )
 
 func TestColdSubdirsOfMembersAreNotReported(t *testing.T) {
-	result := newResult(time.Time{}, []cluster.Node{{ID: "a"}, {ID: "b"}}, []memberProgress{
-		{report: stageReport{ColdSubdir: "/cold/aa", OtherColdSubdirs: "bb cc"}},
-		{report: stageReport{ColdSubdir: "/mount/bb", OtherColdSubdirs: "aa"}},
+	result := newResult(time.Time{}, []*memberProgress{
+		{node: cluster.Node{ID: "a"}, firstReport: stageReport{ColdSubdir: "/cold/aa", OtherColdSubdirs: "bb cc"}},
+		{node: cluster.Node{ID: "b"}, firstReport: stageReport{ColdSubdir: "/mount/bb", OtherColdSubdirs: "aa"}},
 	})
 	require.Equal(t, map[string][]string{"a": {"/cold/cc"}}, result.OtherColdDirs)
 }
