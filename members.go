@@ -90,6 +90,7 @@ func toPublicProgress(p move.Progress) Progress {
 		Rate:       p.Rate,
 		Left:       p.Left,
 		Waiting:    p.Waiting,
+		Order:      p.Order,
 	}
 }
 
@@ -193,6 +194,9 @@ type Progress struct {
 	Left time.Duration
 	// Waiting explains what is blocking a Change and how to fix it. It is empty if the change is not blocked.
 	Waiting string
+	// Order says whether the replicas of a removed member are restored before or after another Change, and why. It
+	// is empty unless both are pending. The other fields describe whichever comes first.
+	Order string `json:",omitempty"`
 }
 
 // String returns a one-line summary.
@@ -200,9 +204,12 @@ func (p Progress) String() string {
 	if p.Node == "" {
 		s := fmt.Sprintf("%d of %d replicas copied, %.1f MB", p.Partitions, p.Total, float64(p.Bytes)/1e6)
 		if p.Waiting != "" {
-			return s + "; waiting: " + p.Waiting
+			s += "; waiting: " + p.Waiting
 		} else if p.Rate > 0 {
 			s += fmt.Sprintf(" at %.1f MB/s, %v left", float64(p.Rate)/1e6, p.Left.Round(time.Second))
+		}
+		if p.Order != "" {
+			s += "; " + p.Order
 		}
 		return s
 	}

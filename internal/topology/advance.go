@@ -217,12 +217,10 @@ func (e *Epoch) ringMatchesTarget(r *ring.Ring, targetNodes []ring.Node) bool {
 // beginMove returns a successor epoch that starts rebalancing the data onto the given target nodes.
 func (e *Epoch) beginMove(targetNodes []ring.Node, closedTimestamp uint64) (*Epoch, ring.Report, error) {
 	d := e.newBuilder()
-	to, report, err := ring.Resize(e.Ring, targetNodes, d.GoalN)
+	report, err := d.startMove(targetNodes, d.GoalN, closedTimestamp)
 	if err != nil {
 		return nil, report, err
 	}
-	d.Move = &Move{To: to, Since: d.Number, Stamp: closedTimestamp}
-	d.changedPartitions = to.Select(func(p int) bool { return to.Changed(p) == d.Number })
 	next, err := d.finish()
 	return next, report, err
 }
@@ -249,6 +247,14 @@ func (s *rebalancePlanner) tryBeginMove(closedTimestamp uint64) (*Epoch, error) 
 	} else if err != nil {
 		return nil, err
 	}
+	if !s.checkMoveCanBegin(next) {
+		return nil, nil
+	}
+	return next, nil
+}
+
+// checkMoveCanBegin reports whether all members that take part in the move of next are available.
+func (s *rebalancePlanner) checkMoveCanBegin(next *Epoch) bool {
 	holders := next.membersInMove(next.Holders)
 	pullers := next.membersInMove(next.Pullers)
 	ready := true
@@ -259,10 +265,7 @@ func (s *rebalancePlanner) tryBeginMove(closedTimestamp uint64) (*Epoch, error) 
 			ready = false
 		}
 	}
-	if !ready {
-		return nil, nil
-	}
-	return next, nil
+	return ready
 }
 
 // hasTooFewReplicas reports whether the ring r has fewer replicas per partition than both the current ring and the
@@ -290,14 +293,20 @@ func (e *Epoch) membersInMove(membersOf func(p int) []int32) (members bitSet) {
 // would lose data, any of these reasons is enough:
 //   - A partition's old owners have a working majority, but its new owners do not.
 //   - A partition has permanently lost a majority of its new owners, but not of its old owners.
-//   - Data is moving to a member that is leaving or is no longer meant to become an owner.
+//   - Data is moving to a member that is leaving or is no longer meant to become an owner. A healthy member that is
+//     leaving first helps to replace lost owners, though.
 //   - Data is moving away from an owner that is now meant to keep it.
 //   - Data is moving to a joining node that has been dead for too long.
 //   - Data is moving to an unavailable joining node while other changes are waiting.
+//   - The replacement of lost owners has run out of space while other changes are waiting.
 func (s *rebalancePlanner) mustCancelMove() bool {
 	if s.cancellingMoveWouldLoseData() {
 		return false
 	}
+	if s.mustResumeChange() {
+		return true
+	}
+	onlyReplaces := s.onlyReplacesLostOwners()
 	gainers := s.membersInMove(s.addedOwners)
 	othersWait := !s.ringMatchesTarget(s.Move.To, s.targetNodes(func(i int) bool { return gainers.has(i) || s.reports[i].Fit() })) ||
 		slices.ContainsFunc(s.Standings, func(st Standing) bool { return st.Stop != 0 && !st.Joining })
@@ -311,7 +320,9 @@ func (s *rebalancePlanner) mustCancelMove() bool {
 		r := s.reports[i]
 		blocksOthers := othersWait && (r.Dead || r.Unfit != "")
 		stuckJoining := st.Joining && (r.Overdue || blocksOthers)
-		if gainers.has(i) && (st.Leaving || revoked || stuckJoining) {
+		leavesLater := onlyReplaces && !st.Lost && !r.Dead && st.Stop == 0
+		leavesNow := st.Leaving && !leavesLater
+		if gainers.has(i) && (leavesNow || revoked || stuckJoining) {
 			return true
 		}
 	}

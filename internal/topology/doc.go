@@ -57,6 +57,8 @@
 //	                     ^                |                                  that left
 //	                     +---- cancel ----+
 //
+// To replace lost owners first, one epoch may both cancel a move and begin another; see [Interruption].
+//
 // A joiner has no vote until the commit, so a joiner that vanishes cannot block agreement. A Movable epoch is
 // self-contained, so only the newest is kept and sent.
 //

@@ -256,6 +256,17 @@ func (d *epochBuilder) retainMembers(entries []memberEntry) {
 	})
 }
 
+// startMove begins to move the data from d.Ring onto the given nodes, with the given number of replicas.
+func (d *epochBuilder) startMove(targetNodes []ring.Node, replicas int, closedTimestamp uint64) (ring.Report, error) {
+	to, report, err := ring.Resize(d.Ring, targetNodes, replicas)
+	if err != nil {
+		return report, err
+	}
+	d.Move = &Move{To: to, Since: d.Number, Stamp: closedTimestamp}
+	d.changedPartitions = d.changedPartitions.Union(to.Select(func(p int) bool { return to.Changed(p) == d.Number }))
+	return report, nil
+}
+
 // endMove ends the partition move and installs finalRing. Pass the old ring to cancel the move, or the new ring to
 // commit it.
 func (d *epochBuilder) endMove(finalRing *ring.Ring) {

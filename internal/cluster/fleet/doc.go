@@ -17,6 +17,7 @@
 //	requests.go  the changes of owners that only an operator makes
 //	stop.go      when a stopping instance may close
 //	queue.go     whether to restart a partition move when more owners begin to stop
+//	priority.go  whether a move makes way for the replacement of lost owners, with or without a policy
 //	instance.go  what each member reports about itself
 //
 // The functions are pure. Their inputs are an epoch and the members' reports for that epoch. Package move collects
