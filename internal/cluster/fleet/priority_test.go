@@ -90,6 +90,14 @@ func (c *movingCluster) advance() {
 	c.Epoch = next
 }
 
+// useFiveReplicas lets the cluster survive the loss of two owners.
+func (c *movingCluster) useFiveReplicas() {
+	c.change(topology.Change{N: 5})
+	for !c.Settled() {
+		c.advance()
+	}
+}
+
 func (c *movingCluster) interrupt() { c.enter(InterruptMove(c.Epoch, c.survey(), 1, testRate)) }
 
 // interruptedJoin returns six owners that replace b, while the join of z waits.
@@ -160,8 +168,11 @@ func TestInterruptMove(t *testing.T) {
 
 		{name: "a handover", policy: topology.Policy{Owners: 5}, report: func(m []Member) { m[4].Stop = 1 }, whyNot: "e is shutting down"},
 		{name: "a second time", report: func(m []Member) { m[z].Move.Postponed = true }, whyNot: "already waited"},
-		{name: "the move replaces another lost owner", owners: 12,
-			change: joinsAnd(topology.Change{Lose: []string{"e"}}), whyNot: "restores missing replicas too"},
+		{name: "the move replaces another lost owner", owners: 9, whyNot: "restores missing replicas too", change: func(c *movingCluster) {
+			c.useFiveReplicas()
+			c.join()
+			c.lose("e")
+		}},
 		{name: "a voter of 0.10.0", report: func(m []Member) { m[2].Move = nil }, whyNot: "c runs an older release"},
 		{name: "a joiner of 0.10.0", report: func(m []Member) { m[z].InstanceStatus = InstanceStatus{} }},
 	} {
@@ -202,7 +213,8 @@ func TestInterruptMove(t *testing.T) {
 			for !c.Settled() {
 				c.advance()
 			}
-			require.Equal(t, slices.Delete(slices.Clone(goal.Nodes()), 1, 2), c.Ring.Nodes())
+			owners := slices.DeleteFunc(slices.Clone(goal.Nodes()), func(n ring.Node) bool { return n.Weight == 0 })
+			require.Equal(t, owners, c.Ring.Nodes())
 			require.Equal(t, goal.N(), c.Ring.N())
 		})
 	}
@@ -232,11 +244,8 @@ func TestAFullReplacementResumesTheChange(t *testing.T) {
 }
 
 func TestASecondLossJoinsTheReplacement(t *testing.T) {
-	// It takes five replicas to survive the loss of two owners.
 	c := newMovingCluster(t, 9, topology.Policy{})
-	for c.change(topology.Change{N: 5}); !c.Settled(); {
-		c.advance()
-	}
+	c.useFiveReplicas()
 	c.join()
 	c.advance()
 	c.lose("b")

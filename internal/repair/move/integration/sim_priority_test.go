@@ -105,10 +105,14 @@ func TestSimMissingReplicasComeFirst(t *testing.T) {
 		{"weight", 5, 0, 4, kvstore.Change{Weights: map[string]float64{"n4": 3}}},
 		{"zone", 5, 0, 4, kvstore.Change{Zones: map[string]string{"n4": "west"}}},
 		{"N", 5, 0, 4, kvstore.Change{N: 4}},
-		{"Owners", 6, 5, 5, kvstore.Change{Weights: map[string]float64{"n5": 1}}},
+		{"Owners", 5, 5, 5, kvstore.Change{Weights: map[string]float64{"n5": 1}}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			slowlyStaged(t, kvtest.Options{Nodes: tt.nodes, Spares: len(tt.change.Add)}, tt.owners, func(s *stage) {
+			slowlyStaged(t, kvtest.Options{Nodes: tt.nodes, Spares: 6 - tt.nodes}, tt.owners, func(s *stage) {
+				if tt.owners > 0 {
+					s.Restart(5)
+					sim.AwaitStableMembership(s.Cluster)
+				}
 				awaitChange := s.inBackground(func() error {
 					if tt.name == "leave" {
 						return s.Node(5).DB().Leave(s.asked)
@@ -199,7 +203,7 @@ func TestSimAJoinForSpaceIsNotInterrupted(t *testing.T) {
 		disk.SetCapacity(disk.Used() + 300_000)
 		awaitRemoval := s.removeForGood(1, 0)
 		s.awaitOrder(0, "because n3 may have too little free space")
-		s.await("the join", func(_ int, place *probe.Place) bool { return place.Members[place.Ring.Index("n5")].Weight > 0 })
+		sim.WaitUntil(s.Cluster, 20*time.Minute, "the join", func() bool { return !s.place(0).Standing(5).Joining })
 		disk.SetCapacity(1 << 40)
 		awaitRemoval()
 		s.judge(5)

@@ -30,6 +30,7 @@ type config struct {
 	// Only owners.go uses these.
 	Owners, Expect int
 	Persistent     bool
+	MoveRate       int64
 }
 
 type question struct {

@@ -12,6 +12,7 @@ func init() {
 		o.Owners = c.Owners
 		o.Expect = c.Expect
 		o.Persistent = c.Persistent
+		o.MoveBytesPerSecond = c.MoveRate
 	})
 	later["shutdown"] = func(ctx context.Context, db *kvstore.DB, _ question) (answer, error) {
 		return answer{}, db.Shutdown(ctx)
