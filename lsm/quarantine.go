@@ -94,7 +94,7 @@ func quarantineTableLocked(t *Tree, f *tableFile, expendable base.Spans) (lost [
 			break
 		}
 	}
-	if errors.Is(err, errDirSync) {
+	if errors.Is(err, base.ErrDirSync) {
 		err = t.fail(err)
 	}
 	if err != nil {
