@@ -229,6 +229,18 @@ tests:
     promql_expr_test:
       - {eval_time: 55m, expr: 'count(ALERTS{alertname="KvstoreHorizonOld",alertstate="firing"})', exp_samples: []}
 
+  - name: the horizon and the hints wait for a long rebuild, which then stalls
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_horizon_age_seconds{job="db",instance="n1"}', values: 30+60x180}
+      - {series: 'kvstore_hint_age_seconds{job="db",instance="n1"}', values: 0+60x180}
+      - {series: 'kvstore_incomplete_partitions{job="db",instance="n2"}', values: 8x180}
+      - {series: 'kvstore_catch_up_stall_seconds{job="db",instance="n2"}', values: 5x119 0+60x60}
+    promql_expr_test:
+      - {eval_time: 2h, expr: 'count(ALERTS{alertname=~"KvstoreHorizonOld|KvstoreHintsOld"})', exp_samples: []}
+      - {eval_time: 2h, expr: 'count(ALERTS{alertname="KvstoreDataDamaged",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 2h50m, expr: 'count(ALERTS{alertname=~"KvstoreHorizonOld|KvstoreHintsOld",alertstate="firing"})', exp_samples: [{value: 2}]}
+
   - name: a member is away for an hour, and then takes no hints
     interval: 1m
     input_series:
