@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
 )
 
 // slowlyStaged runs scene on a cluster in which a change takes minutes.
@@ -55,6 +56,11 @@ func (s *stage) inBackground(call func() error) (await func()) {
 
 func (s *stage) awaitMove() {
 	s.await("the move", func(_ int, place *probe.Place) bool { return place.Move != nil })
+}
+
+// awaitSlowChange waits until the node knows of no pending change.
+func (s *stage) awaitSlowChange(node int) {
+	sim.WaitUntil(s.Cluster, 20*time.Minute, "the change", func() bool { return s.place(node).Settled() })
 }
 
 // beginSlowJoin starts the node, and returns once its data is moving.
@@ -208,5 +214,118 @@ func TestSimAJoinForSpaceIsNotInterrupted(t *testing.T) {
 		awaitRemoval()
 		s.judge(5)
 		require.Zero(s.T, s.interruptions())
+	})
+}
+
+// TestSimAnInterruptionOutlastsARestart has all members lose their memory at once, between two lost owners.
+func TestSimAnInterruptionOutlastsARestart(t *testing.T) {
+	interruptions := func(t *testing.T) (n int) {
+		slowlyStaged(t, kvtest.Options{Nodes: 6, Spares: 1}, 0, func(s *stage) {
+			s.beginSlowJoin(6)
+			s.removeForGood(0, 5)()
+			s.awaitMove()
+			for node := 1; node <= 6; node++ {
+				s.Crash(node)
+			}
+			for node := 1; node <= 6; node++ {
+				s.Restart(node)
+			}
+			s.Ready()
+			s.removeForGood(2, 5)()
+			s.awaitSlowChange(5)
+			s.judge(5)
+			n = s.interruptions()
+		})
+		return n
+	}
+	require.Equal(t, 1, interruptions(t))
+	t.Run("without AbortOnce", func(t *testing.T) {
+		sim.DisableRule(t, "AbortOnce")
+		require.Equal(t, 2, interruptions(t))
+	})
+}
+
+// TestSimTheNextChangeIsInterruptedToo checks that the members forget an interruption when its change ends.
+func TestSimTheNextChangeIsInterruptedToo(t *testing.T) {
+	slowlyStaged(t, kvtest.Options{Nodes: 5, Spares: 2}, 0, func(s *stage) {
+		s.beginSlowJoin(5)
+		s.removeForGood(0, 4)()
+		s.awaitSlowChange(4)
+		s.finish()
+		s.beginSlowJoin(6)
+		s.Crash(3)
+		s.Restart(3)
+		s.Ready()
+		s.removeForGood(1, 4)()
+		s.awaitSlowChange(4)
+		s.judge(5)
+		require.Equal(s.T, 2, s.interruptions())
+	})
+}
+
+// TestSimAnInterruptedJoinDropsItsCopies deletes and purges the keys that a joiner has copied, while its join waits.
+func TestSimAnInterruptedJoinDropsItsCopies(t *testing.T) {
+	revivedKeys := func(t *testing.T) (n int) {
+		slowlyStaged(t, kvtest.Options{Nodes: 5, Spares: 1}, 0, func(s *stage) {
+			s.beginSlowJoin(5)
+			s.await("some copies", func(int, *probe.Place) bool { return len(sim.LocalRecords(s.Cluster, 5)) > 30 })
+			awaitRemoval := s.removeForGood(1, 0)
+			s.awaitOrder(0, "restored first")
+			for i := range 600 {
+				require.NoError(s.T, s.Node(0).DB().Delete(ctx, fmt.Sprint("bulk", i)))
+			}
+			// Nothing is purged during a move, so keep the join from beginning again.
+			s.ignore(replica.OpReport, 5)
+			awaitRemoval()
+			time.Sleep(sim.TwoRounds)
+			require.Zero(s.T, s.rounds())
+			s.finish()
+			for key, held := range sim.LocalRecords(s.Cluster, 5) {
+				if strings.HasPrefix(key, "bulk") && !held.Tombstone {
+					n++
+				}
+			}
+		})
+		return n
+	}
+	require.Zero(t, revivedKeys(t))
+	t.Run("without DropFirst", func(t *testing.T) {
+		sim.DisableRule(t, "DropFirst")
+		require.NotZero(t, revivedKeys(t))
+	})
+}
+
+// TestSimAbortOfAnInterruptedJoin checks that an abort rolls back both the join and the removal.
+func TestSimAbortOfAnInterruptedJoin(t *testing.T) {
+	slowlyStaged(t, kvtest.Options{Nodes: 5, Spares: 1}, 0, func(s *stage) {
+		s.beginSlowJoin(5)
+		s.Retire(1)
+		s.awaitDown(0, 1)
+		removal := make(chan error, 1)
+		s.asking.Go(func() { removal <- s.Node(0).DB().Remove(s.asked, "n1") })
+		s.awaitOrder(0, "restored first")
+		require.NoError(s.T, s.Node(2).DB().AbortChange(ctx))
+		require.ErrorIs(s.T, <-removal, kvstore.ErrAborted)
+		s.finish()
+		s.write(0, s.keys)
+		s.removeForGood(1, 0)()
+		s.judge(4)
+	})
+}
+
+// TestSimAMoveOutlastsItsSource removes an old owner in the middle of a move that is not interrupted.
+func TestSimAMoveOutlastsItsSource(t *testing.T) {
+	slowlyStaged(t, kvtest.Options{Nodes: 3, Spares: 1}, 0, func(s *stage) {
+		s.beginSlowJoin(3)
+		move, total := s.place(3).MoveID(), s.pending(3)
+		sim.WaitUntil(s.Cluster, 20*time.Minute, "half of the move", func() bool { return s.pending(3) < total/2 })
+		awaitRemoval := s.removeForGood(1, 0)
+		s.awaitOrder(0, "after this move")
+		require.Equal(s.T, move, s.place(3).MoveID())
+		require.Less(s.T, s.pending(3), total/2)
+		s.write(0, s.keys)
+		awaitRemoval()
+		s.judge(3)
+		require.Less(s.T, probe.Mover(s.Node(3).DB()).Counts.BytesIn.Load(), uint64(600*2000*5/4))
 	})
 }
