@@ -603,3 +603,38 @@ func TestSimFillFromOlderCopy(t *testing.T) {
 		return sim.CountLiveKeys(c, 2, keys)
 	})
 }
+
+// TestSimFillInTurnsFromOlderCopy is like TestSimFillFromOlderCopy, with sources that take turns. Either of them thus
+// sends the bulk of some pages.
+func TestSimFillInTurnsFromOlderCopy(t *testing.T) {
+	effort.SkipInQuickRun(t)
+	const keys = 100
+	sim.DisableRule(t, "OldCopy")
+	sim.DisableRule(t, "Exchange")
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
+		o.Partitions = 1
+		o.MemoryBytes = 256 << 20
+	}}
+	for source := range 2 {
+		t.Run(fmt.Sprint("n", source), func(t *testing.T) {
+			needed(t, "FillHighest", o, func(c *kvtest.Cluster) int {
+				sim.PutIncompressible(c, 2000, 10_000, kvstore.All)
+				fillTables(c, keys)
+				time.Sleep(sim.TwoRounds)
+				c.Stop(source)
+				older := c.Node(source).Disk().CrashSynced()
+				c.Restart(source)
+				c.Settle()
+				deleteAndPurge(c, keys)
+				c.Crash(2)
+				c.Stop(source)
+				c.PutDisk(source, older)
+				c.Restart(source)
+				sim.RestartWithEmptyDisk(c, 2)
+				c.Settle()
+				sim.AwaitDataRecovered(c, time.Minute)
+				return sim.CountLiveKeys(c, 2, keys)
+			})
+		})
+	}
+}

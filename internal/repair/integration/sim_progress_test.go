@@ -276,6 +276,21 @@ func TestSimRepairOutlastsAMove(t *testing.T) {
 	})
 }
 
+// TestSimRepairRetriesAnExchange has a move begin while a repair's exchange is reading.
+func TestSimRepairRetriesAnExchange(t *testing.T) {
+	effort.SkipInQuickRun(t)
+	runSlowCluster(t, 3, 3, 16, func(c *slowCluster) {
+		isDone := c.startRepair()
+		time.Sleep(2 * time.Second)
+		hasMoved := c.startMove()
+		sim.WaitUntil(c.Cluster, time.Minute, "the move", func() bool { return c.metrics(3).MoveAge > 0 })
+		require.False(c.T, isDone())
+		sim.WaitUntil(c.Cluster, time.Hour, "the repair", isDone)
+		sim.WaitUntil(c.Cluster, time.Hour, "the move", hasMoved)
+		require.NotZero(c.T, c.metrics(0).FailedExchanges)
+	})
+}
+
 // awaitHalf waits until node 2 has durably stored about half of the records.
 func (c *slowCluster) awaitHalf() {
 	sim.WaitUntil(c.Cluster, time.Hour, "half of the records", func() bool { return c.metrics(2).ExchangedReceived > slowKeys/2 })
