@@ -147,3 +147,33 @@ func TestSimOnlyOwnerKeepsDamagedTable(t *testing.T) {
 		requireStoredKeys(c, 0, kvstore.All)
 	})
 }
+
+// TestSimOnlyMemberKeepsDamagedTable uses a cluster that should have three replicas, but has one member.
+func TestSimOnlyMemberKeepsDamagedTable(t *testing.T) {
+	for name, nodes := range map[string]int{"from the start": 1, "after the others have left": 3} {
+		t.Run(name, func(t *testing.T) {
+			o := &kvtest.Options{Nodes: nodes, Configure: func(_ int, o *kvstore.Options) { o.N = 3 }}
+			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+				storeInTables(c, true)
+				for i := 1; i < nodes; i++ {
+					require.NoError(t, c.Node(i).DB().Leave(ctx))
+					c.Retire(i)
+				}
+				require.NoError(t, probe.Compact(c.Node(0).DB()))
+				table, offset := findInTables(c, 0, storedValue(1)[100:132])
+				require.NoError(t, c.Node(0).Disk().Corrupt(table, offset, 1))
+				for range 2 {
+					require.NoError(t, probe.Scrub(c.Node(0).DB()))
+					time.Sleep(10 * time.Minute)
+					require.Zero(t, countSetAside(c, 0))
+					require.Contains(t, sim.Status(c, 0).String(), "rename "+table)
+					c.Stop(0)
+					c.Restart(0)
+					c.Settle()
+				}
+				require.NoError(t, c.Node(0).Disk().Corrupt(table, offset, 1))
+				requireStoredKeys(c, 0, kvstore.One)
+			})
+		})
+	}
+}

@@ -216,6 +216,8 @@ var copyRows = []row{
 					w.NoError(w.Node(0).Disk().Corrupt("/node/data/"+name, 40, 1))
 				}
 			}
+			// Releases up to 0.10.0 have left such directories.
+			probe.Store(w.db()).Engine().SetIsolate(true)
 			_ = probe.Scrub(w.db()) // The nodes report the damage.
 		},
 		says: []string{"keep the files *.damaged"},

@@ -132,6 +132,8 @@ var problemRows = []row{
 			w.pauseWriting()
 			w.moment = time.Now()
 			w.damageTables(0)
+			w.hear("is kept because no other node has its data")
+			w.renameCorruptTable()
 			for range 20 {
 				w.listen()
 				time.Sleep(time.Second)
@@ -139,7 +141,7 @@ var problemRows = []row{
 			w.NotRegexp("other owners|backups of different", w.status(w.Node(0)).String())
 			w.ErrorContains(w.db().Health(w.ctx), "is the only member")
 		},
-		says: []string{"or keep what is left with"},
+		says: []string{"is kept because no other node has its data", "or keep what is left with"},
 		remedy: func(w *world) {
 			w.mayLose(time.Time{}, w.moment)
 			w.obey("or keep what is left with")
@@ -285,6 +287,14 @@ func replaceByNewNode(w *world) {
 			w.start(3)
 		}
 	}
+}
+
+// renameCorruptTable renames the table that the advice names, while machine 0 is stopped.
+func (w *world) renameCorruptTable() {
+	names := regexp.MustCompile(`rename (\S+) to (\S+),`).FindStringSubmatch(w.said("is kept because no other node has its data"))
+	w.stop(0)
+	w.NoError(w.Node(0).Disk().Rename(names[1], names[2]))
+	w.start(0)
 }
 
 // damageTables flips a bit in each table of machine i, and lets the node find that.
