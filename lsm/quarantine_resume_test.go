@@ -171,8 +171,13 @@ func TestResumeDuringCopy(t *testing.T) {
 		for _, byCompaction := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, "/compaction ", byCompaction), func(t *testing.T) {
 				runs, images := 0, 0
-				for _, failures := range []int{1, 3} {
-					for skip, struck := 0, true; struck; skip++ {
+				// The quick run tries each sync only with kept pages, where a failed edit is most likely to be found.
+				step := sized(1, 1, 5)
+				if name == "pages kept" {
+					step = 1
+				}
+				for _, failures := range []int{1, 3}[:sized(2, 2, 1)] {
+					for skip, struck := 0, true; struck; skip += step {
 						synctest.Test(t, func(t *testing.T) {
 							x := newFaultyCopy(t)
 							x.fault = fault
