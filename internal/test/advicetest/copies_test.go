@@ -12,7 +12,6 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/internal/test/nodetest/probe"
-	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -218,7 +217,7 @@ var copyRows = []row{
 				}
 			}
 			// Releases up to 0.10.0 have left such directories.
-			probe.Store(w.db()).Engine().(*lsm.Tree).SetIsolate(true)
+			probe.Store(w.db()).Engine().(interface{ SetIsolate(bool) }).SetIsolate(true)
 			_ = probe.Scrub(w.db()) // The nodes report the damage.
 		},
 		says: []string{"keep the files *.damaged"},

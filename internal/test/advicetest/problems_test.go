@@ -133,7 +133,7 @@ var problemRows = []row{
 			w.moment = time.Now()
 			w.damageTables(0)
 			w.hear("is kept because no other node has its data")
-			w.renameCorruptTable()
+			w.renameCorruptTables()
 			for range 20 {
 				w.listen()
 				time.Sleep(time.Second)
@@ -289,12 +289,20 @@ func replaceByNewNode(w *world) {
 	}
 }
 
-// renameCorruptTable renames the table that the advice names, while machine 0 is stopped.
-func (w *world) renameCorruptTable() {
-	names := regexp.MustCompile(`rename (\S+) to (\S+),`).FindStringSubmatch(w.said("is kept because no other node has its data"))
-	w.stop(0)
-	w.NoError(w.Node(0).Disk().Rename(names[1], names[2]))
-	w.start(0)
+// renameCorruptTables renames the table that machine 0 names, while it is stopped, until it names no other.
+func (w *world) renameCorruptTables() {
+	advice := regexp.MustCompile(`rename (\S+) to (\S+),`)
+	for {
+		names := advice.FindStringSubmatch(w.status(w.Node(0)).String())
+		if names == nil {
+			return
+		}
+		w.Crash(0) // Close would fail if a compaction has met the damage.
+		w.NoError(w.Node(0).Disk().Rename(names[1], names[2]))
+		w.start(0)
+		time.Sleep(time.Second)
+		w.NoError(probe.Scrub(w.db()))
+	}
 }
 
 // damageTables flips a bit in each table of machine i, and lets the node find that.
