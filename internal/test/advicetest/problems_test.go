@@ -132,6 +132,8 @@ var problemRows = []row{
 			w.pauseWriting()
 			w.moment = time.Now()
 			w.damageTables(0)
+			w.hear("is kept because no other node has its data")
+			w.renameCorruptTables()
 			for range 20 {
 				w.listen()
 				time.Sleep(time.Second)
@@ -139,7 +141,7 @@ var problemRows = []row{
 			w.NotRegexp("other owners|backups of different", w.status(w.Node(0)).String())
 			w.ErrorContains(w.db().Health(w.ctx), "is the only member")
 		},
-		says: []string{"or keep what is left with"},
+		says: []string{"is kept because no other node has its data", "or keep what is left with"},
 		remedy: func(w *world) {
 			w.mayLose(time.Time{}, w.moment)
 			w.obey("or keep what is left with")
@@ -284,6 +286,22 @@ func replaceByNewNode(w *world) {
 		if !w.Node(3).Runs() {
 			w.start(3)
 		}
+	}
+}
+
+// renameCorruptTables renames the table that machine 0 names, while it is stopped, until it names no other.
+func (w *world) renameCorruptTables() {
+	advice := regexp.MustCompile(`rename (\S+) to (\S+),`)
+	for {
+		names := advice.FindStringSubmatch(w.status(w.Node(0)).String())
+		if names == nil {
+			return
+		}
+		w.Crash(0) // Close would fail if a compaction has met the damage.
+		w.NoError(w.Node(0).Disk().Rename(names[1], names[2]))
+		w.start(0)
+		time.Sleep(time.Second)
+		w.NoError(probe.Scrub(w.db()))
 	}
 }
 
