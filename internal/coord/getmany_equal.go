@@ -4,18 +4,25 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/store"
 )
 
-// checksumOfKeys returns the checksum that stands for this node's copies of the keys in m, or nil if there is none now. It
-// also returns nil if the first key is in memory, because reading such keys costs no more than comparing checksums.
-func (c *Coordinator) checksumOfKeys(m *owner.Arena, roundTrip time.Duration) *store.RangeChecksum {
-	if len(m.Records) == 0 || c.store.VisitRecordIfInMemory(m.Records[0].Key, func(store.LocalRecord) {}) {
+// checksumToOffer returns the checksum that stands for this node's copies of the batch's keys, or nil if the batch's owner
+// must read. It also returns nil if the first key is in memory, because reading such keys costs no more than comparing
+// checksums.
+func (g *multiKeyRead) checksumToOffer(s *ownerBatch, now time.Time) *store.RangeChecksum {
+	m := s.memory
+	self := &g.view.Nodes[g.view.Self]
+	if len(m.Records) == 0 || s.to.NeedsLatencySample(self, now) {
+		return nil
+	}
+	if g.coord.store.VisitRecordIfInMemory(m.Records[0].Key, func(store.LocalRecord) {}) {
 		return nil
 	}
 	m.Checksum.CoverOnly(m.Records)
-	if !c.store.Sums.TakeIfQuiet(&m.Checksum, roundTrip) {
+	// This node reads all keys of the call in turn.
+	readTime := max(time.Duration(len(g.reads))*self.Health.ReadLatency(), s.to.RoundTrip())
+	if !g.coord.store.Sums.TakeIfQuiet(&m.Checksum, readTime) {
 		return nil
 	}
 	return &m.Checksum

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -57,6 +58,9 @@ func TestOwnerConfirmsOnlyWhatAReadWouldFind(t *testing.T) {
 			owner: func(t *testing.T, s *Store) { require.NoError(t, s.Horizons.ResetHorizons(s.Place().Owned)) }},
 		"a promise": {owner: func(_ *testing.T, s *Store) {
 			s.Ballots.Prepare(run.Now(), &paxos.Prepare{Key: "k", Token: tokenOfK, Ballot: 300, Decided: func(replica.Status, uint64) {}})
+		}},
+		"a promise for another key of the range": {confirms: true, owner: func(_ *testing.T, s *Store) {
+			s.Ballots.Prepare(run.Now(), &paxos.Prepare{Key: "j", Token: tokenOfK ^ 1, Ballot: 300, Decided: func(replica.Status, uint64) {}})
 		}},
 		"a range promise": {owner: func(_ *testing.T, s *Store) { s.Ballots.RaiseRangePromise(tokenOfK, tokenOfK, 300) }},
 		"a range promise below the horizon": {confirms: true,
@@ -127,6 +131,29 @@ func TestWriteOvertakesChecksum(t *testing.T) {
 	require.True(t, s.Sums.IsCurrent(c, 0))
 	require.NoError(t, s.ApplyWriteAndWait(writeOf(200, "k")))
 	require.False(t, s.Sums.IsCurrent(c, 0))
+}
+
+func TestOnlyScansNoticeOtherKeysOfThePartition(t *testing.T) {
+	s := openOwner(t)
+	layout := s.Place().Ring
+	neighbour := "n"
+	for i := 0; layout.Partition(lsm.Token([]byte(neighbour))) != layout.Partition(tokenOfK); i++ {
+		neighbour = fmt.Sprint("n", i)
+	}
+	get, scan := coveringK(), new(RangeChecksum)
+	scan.Cover(layout.Range(layout.Partition(tokenOfK)))
+	require.True(t, s.Sums.Take(get))
+	require.True(t, s.Sums.Take(scan))
+	require.NoError(t, s.ApplyWriteAndWait(writeOf(200, neighbour)))
+	require.True(t, s.Sums.IsCurrent(get, 0))
+	require.False(t, s.Sums.IsCurrent(scan, 0))
+}
+
+func TestStripesScaleWithMemory(t *testing.T) {
+	place := openOwner(t).Place()
+	for memoryBytes, want := range map[int64]int{1 << 20: 256, 64 << 20: 4096, 224 << 20: 16384, 1 << 40: 65536} {
+		require.Equal(t, want, stripeCount(place, memoryBytes), memoryBytes)
+	}
 }
 
 func TestReadsDoNotTakeTheLogsMutex(t *testing.T) {

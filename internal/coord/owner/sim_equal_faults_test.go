@@ -117,8 +117,12 @@ func TestSimWriteOvertakesEqualRead(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		db := c.Node(0).DB()
 		require.NoError(c.T, probe.StoreLocally(db, coldKey(0), []byte("new"), probe.Store(db).Clock.TimestampAtNowPlus(0)))
-		require.Equal(c.T, "new", <-got)
-		require.GreaterOrEqual(c.T, sim.CountNodesWithValue(c, coldKey(0), []byte("new")), 2)
+		// The write is concurrent with the read, which may thus return either value.
+		if value := <-got; value != coldValue("old") {
+			require.Equal(c.T, "new", value)
+			require.GreaterOrEqual(c.T, sim.CountNodesWithValue(c, coldKey(0), []byte("new")), 2)
+		}
+		require.NotZero(c.T, servedByOthers(c), "the answer \"equal\" has counted")
 	})
 }
 

@@ -7,10 +7,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// This file searches all states of the rule equal-reads, for one key with two writes at a coordinator and one other
-// owner. Write w has the timestamp w+1, and sets of writes are bit masks.
+// This file searches all states of the rule equal-reads, for two owners of a partition with two keys. The key that is read
+// has two writes, and the other key has one between them. Write w has the timestamp w+1, and sets of writes are bit masks.
 
-const searchWrites = 2
+const (
+	searchWrites     = 3
+	writesOfKey      = 0b101
+	writeOfOtherKey  = 0b010
+	lastWriteOfKey   = 0b100
+	stepsOfEachOwner = 3
+)
 
 // searchGuards are the conditions of the rule.
 type searchGuards struct{ inFlight, overtaken, rechecked, promise, unknown bool }
@@ -18,57 +24,54 @@ type searchGuards struct{ inFlight, overtaken, rechecked, promise, unknown bool 
 type searchOwner struct {
 	// A write is first begun, then visible to readers, and then completed. counted is what the checksum includes.
 	begun, visible, completed, counted uint8
-	horizon                            int
-	version                            int
-	unknown, hasRestarted, hasPromise  bool
+	horizon                            uint8
+	unknown, hasRestarted              bool
+
+	// step counts the owner's steps in the read. It takes its checksum, looks at the key, and checks that the checksum is
+	// current.
+	step  uint8
+	taken searchChecksum
+	// changed is set if a write of the key has begun, or the horizon has advanced, since the checksum was taken.
+	changed bool
+	// record is what the first owner has read, or what the second would have answered to an ordinary read.
+	record uint8
 }
 
-type searchChecksum struct {
-	counted          uint8
-	horizon, version int
-}
+type searchChecksum struct{ counted, horizon uint8 }
 
 type searchState struct {
+	// The first owner reads its record, and is the coordinator. The second answers "equal".
 	owners [2]searchOwner
-	// The coordinator takes its checksum and reads its record. The owner takes its checksum, and checks its promises.
-	// Each then checks that its checksum is current.
-	coordinatorStep, ownerStep int
-	offered, compared          searchChecksum
-	read                       uint8
-	// wouldRead and wouldDoubt are what the owner would have answered to an ordinary read.
-	wouldRead  uint8
-	wouldDoubt bool
+	// hasPromise is set while the second owner has an open ballot, and wouldDoubt if an ordinary answer would have said so.
+	hasPromise, wouldDoubt bool
 }
 
-func (g searchGuards) take(o *searchOwner) (c searchChecksum, ok bool) {
-	c = searchChecksum{o.counted, o.horizon, o.version}
-	return c, !(g.inFlight && o.begun != o.completed) && !(g.unknown && o.unknown)
-}
+func (o *searchOwner) isReading() bool { return o.step > 0 && o.step < stepsOfEachOwner }
 
-// ownerSteps returns the states after one step of a write, a ballot or a restart at owner i.
-func ownerSteps(s searchState, i int) (next []searchState) {
+// ownerSteps appends the states after one step of a write, a restart or a round at owner i.
+func ownerSteps(next []searchState, s searchState, i int) []searchState {
 	step := func(change func(o *searchOwner)) {
 		after := s
 		change(&after.owners[i])
 		next = append(next, after)
 	}
 	o := s.owners[i]
-	for w := range searchWrites {
+	for w := range uint8(searchWrites) {
 		switch bit := uint8(1) << w; {
+		case o.begun&bit == 0 && w >= o.horizon && bit == writeOfOtherKey:
+			// The read sees nothing of this write but its checksum, so one step is enough.
+			step(func(o *searchOwner) {
+				o.begun, o.visible, o.completed, o.counted = o.begun|bit, o.visible|bit, o.completed|bit, o.counted|bit
+			})
 		case o.begun&bit == 0 && w >= o.horizon:
-			step(func(o *searchOwner) { o.begun, o.version = o.begun|bit, o.version+1 })
+			step(func(o *searchOwner) { o.begun, o.changed = o.begun|bit, o.isReading() })
 		case o.begun&^o.visible&bit != 0:
 			step(func(o *searchOwner) { o.visible |= bit })
 		case o.visible&^o.completed&bit != 0:
 			step(func(o *searchOwner) { o.completed, o.counted = o.completed|bit, o.counted|bit })
 		}
 	}
-	// A ballot stays open until the last write, which is its proposal, is stored.
-	if isOpen := o.completed>>(searchWrites-1) == 0; o.hasPromise != isOpen {
-		step(func(o *searchOwner) { o.hasPromise = isOpen })
-	}
-	isReading := (i == 0 && s.coordinatorStep > 0) || (i == 1 && s.ownerStep > 0 && s.ownerStep < 3)
-	if !o.hasRestarted && !isReading {
+	if !o.hasRestarted && !o.isReading() {
 		step(func(o *searchOwner) {
 			o.begun, o.completed, o.counted = o.visible, o.visible, 0
 			o.unknown, o.hasRestarted = true, true
@@ -81,7 +84,7 @@ func ownerSteps(s searchState, i int) (next []searchState) {
 		omitted := o.completed &^ o.counted
 		if o.completed&other.completed&below == below && omitted&^other.completed == 0 {
 			step(func(o *searchOwner) {
-				o.horizon, o.version = horizon, o.version+1
+				o.horizon, o.changed = horizon, o.isReading()
 				o.counted &^= below
 				o.unknown = false
 			})
@@ -90,73 +93,99 @@ func ownerSteps(s searchState, i int) (next []searchState) {
 	return next
 }
 
-// readSteps returns the states after one step of the read. A read that falls back to an ordinary one has none.
-func (g searchGuards) readSteps(s searchState) (next []searchState) {
-	coordinator, owner := &s.owners[0], &s.owners[1]
-	after := s
-	after.coordinatorStep++
-	ok := false
-	switch s.coordinatorStep {
-	case 0:
-		after.offered, ok = g.take(coordinator)
-	case 1:
-		after.read = coordinator.visible
-		ok = true
-	case 2:
-		ok = s.ownerStep == 3 && (!g.overtaken || coordinator.version == s.offered.version)
+// ballotStep appends the state after a ballot begins or ends. It stays open until its proposal, the last write, is stored.
+func ballotStep(next []searchState, s searchState) []searchState {
+	isOpen := s.owners[1].completed&lastWriteOfKey == 0
+	if s.hasPromise == isOpen {
+		return next
 	}
-	if ok {
-		next = append(next, after)
-	}
-
-	after = s
-	after.ownerStep++
-	ok = false
-	switch s.ownerStep {
-	case 0:
-		after.compared, ok = g.take(owner)
-		isEqual := after.compared.counted == s.offered.counted && after.compared.horizon == s.offered.horizon
-		ok = ok && isEqual && s.coordinatorStep > 0
-	case 1:
-		after.wouldRead, after.wouldDoubt = owner.visible, owner.hasPromise
-		ok = !g.promise || !owner.hasPromise
-	case 2:
-		ok = !g.rechecked || owner.version == s.compared.version
-	}
-	if ok {
-		next = append(next, after)
-	}
-	return next
+	s.hasPromise = isOpen
+	return append(next, s)
 }
 
-// search returns a state in which "equal" differs from an ordinary answer, if there is one.
-func (g searchGuards) search() (violation string, states, equalAnswers int) {
+// readStep appends the state after owner i's next step in the read. A read that falls back to an ordinary one has none.
+func (g searchGuards) readStep(next []searchState, s searchState, i int) []searchState {
+	o, other := &s.owners[i], &s.owners[1-i]
+	ok := false
+	switch o.step {
+	case 0:
+		o.taken = searchChecksum{o.counted, o.horizon}
+		isInFlight := (o.begun^o.completed)&writesOfKey != 0
+		ok = !(g.inFlight && isInFlight) && !(g.unknown && o.unknown)
+		if other.step > 0 {
+			ok = ok && o.taken == other.taken
+		} else {
+			// The second owner waits for the coordinator's checksum.
+			ok = ok && i == 0
+		}
+	case 1:
+		o.record = o.visible & writesOfKey
+		ok = true
+		if i == 1 {
+			s.wouldDoubt = s.hasPromise
+			ok = !g.promise || !s.hasPromise
+		}
+	case 2:
+		if i == 0 {
+			ok = other.step == stepsOfEachOwner && !(g.overtaken && o.changed)
+		} else {
+			ok = !(g.rechecked && o.changed)
+		}
+		o.changed = false
+	}
+	if !ok {
+		return next
+	}
+	o.step++
+	return append(next, s)
+}
+
+type searchResult struct {
+	// violation describes a state in which "equal" differs from an ordinary answer, if there is one.
+	violation            string
+	states, equalAnswers int
+	// besideOtherKey counts the answers that were accepted although the other key was written during the read.
+	besideOtherKey int
+}
+
+func (g searchGuards) search() (r searchResult) {
 	seen := map[searchState]bool{{}: true}
+	var next []searchState
 	for queue := []searchState{{}}; len(queue) > 0; queue = queue[1:] {
 		s := queue[0]
-		if s.coordinatorStep == 3 {
-			if s.read != s.wouldRead || s.wouldDoubt {
-				return fmt.Sprintf("%+v", s), len(seen), equalAnswers
+		r.states++
+		if first, second := s.owners[0], s.owners[1]; first.step == stepsOfEachOwner && second.step == stepsOfEachOwner {
+			if first.record != second.record || s.wouldDoubt {
+				r.violation = fmt.Sprintf("%+v", s)
+				return r
 			}
-			equalAnswers++
+			r.equalAnswers++
+			if first.counted&^first.taken.counted == writeOfOtherKey {
+				r.besideOtherKey++
+			}
 			continue
 		}
-		for _, next := range append(append(g.readSteps(s), ownerSteps(s, 0)...), ownerSteps(s, 1)...) {
-			if !seen[next] {
-				seen[next] = true
-				queue = append(queue, next)
+		next = ballotStep(next[:0], s)
+		for i := range s.owners {
+			next = g.readStep(next, s, i)
+			next = ownerSteps(next, s, i)
+		}
+		for _, n := range next {
+			if !seen[n] {
+				seen[n] = true
+				queue = append(queue, n)
 			}
 		}
 	}
-	return "", len(seen), equalAnswers
+	return r
 }
 
 func TestSearchEqualReads(t *testing.T) {
 	all := searchGuards{true, true, true, true, true}
-	violation, states, equalAnswers := all.search()
-	require.Empty(t, violation)
-	require.Positive(t, equalAnswers)
-	t.Logf("%d states, of which %d end with equal", states, equalAnswers)
+	r := all.search()
+	require.Empty(t, r.violation)
+	require.Positive(t, r.besideOtherKey)
+	t.Logf("%d states, of which %d end with equal", r.states, r.equalAnswers)
 
 	for name, remove := range map[string]func(*searchGuards){
 		"writes in flight":              func(g *searchGuards) { g.inFlight = false },
@@ -167,7 +196,6 @@ func TestSearchEqualReads(t *testing.T) {
 	} {
 		weaker := all
 		remove(&weaker)
-		violation, _, _ := weaker.search()
-		require.NotEmpty(t, violation, name)
+		require.NotEmpty(t, weaker.search().violation, name)
 	}
 }

@@ -1,0 +1,108 @@
+package coord
+
+import (
+	"math/bits"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/coord/owner"
+	"example.com/kvstore/lsm"
+)
+
+// equalAnswers tracks the targets of a readCall that have answered "equal" instead of reading (rule: equal-reads). Such an
+// answer counts once the first target's record has arrived. If it proves useless, its owner is asked to read after all.
+type equalAnswers struct {
+	// pending has a bit for each target whose answer does not count yet, and askedAgain for each that was then asked to read.
+	pending, askedAgain uint64
+	// askedAgainAfter is the time from the start of the read until each target's second request, or 0.
+	askedAgainAfter []time.Duration
+}
+
+func (e *equalAnswers) reset(targets int) {
+	e.pending = 0
+	e.askedAgain = 0
+	e.askedAgainAfter = slices.Grow(e.askedAgainAfter[:0], targets)[:targets]
+	clear(e.askedAgainAfter)
+}
+
+// askFirstTargetsUnlessEqual is like askFirstTargets if this node is the first target, and has been claimed. If its copy is
+// not in memory, the others would probably need their disks too, so it offers its checksum to targets[1:comparing].
+func (c *readCall) askFirstTargetsUnlessEqual(count, comparing int) {
+	c.refs.Add(1)
+	var offer []byte
+	inMemory := c.readLocalMemory(0)
+	if !inMemory {
+		offer = c.encodeOffer(comparing)
+	}
+	for range count - 1 {
+		i := c.claimNextTarget()
+		if offer != nil && i > 0 && i < comparing && c.targets[i].ComparesChecksums() && !c.needsLatencySample(i) {
+			c.askTarget(i, offer)
+		} else {
+			c.askTarget(i, nil)
+		}
+	}
+	if !inMemory {
+		c.readLocalDisk(0)
+	}
+}
+
+// encodeOffer takes this node's checksum, and returns the start of a request that offers it. It returns nil if there is none.
+func (c *readCall) encodeOffer(comparing int) []byte {
+	token := lsm.Token(c.key)
+	c.checksum.Reset()
+	c.checksum.Cover(token, token)
+	readTime := max(c.targets[0].Health.ReadLatency(), c.targets[comparing-1].RoundTrip())
+	if !c.coord.store.Sums.TakeIfQuiet(&c.checksum, readTime) {
+		return nil
+	}
+	c.offerBuffer = owner.AppendUnlessEqual(c.offerBuffer[:0], &c.checksum, c.op)
+	return c.offerBuffer
+}
+
+func (c *readCall) needsLatencySample(targetIndex int) bool {
+	return c.targets[targetIndex].NeedsLatencySample(c.targets[0].Node, c.start)
+}
+
+// resolveEqualAnswersLocked counts the pending answers as the first target's record, if that has arrived and they stand for
+// it. It returns the targets that must read after all, for askAgain.
+func (c *readCall) resolveEqualAnswersLocked(elapsed time.Duration) (mustRead uint64) {
+	if c.equal.pending == 0 || !c.waiting {
+		return 0
+	}
+	first := c.answers[0]
+	if !first.Done && !c.state.IsMetWith(c.equal.pending) {
+		return 0
+	}
+	if first.Done && first.Err == nil {
+		for i := range c.first {
+			if c.equal.pending>>i&1 == 1 && c.coord.store.Sums.IsCurrent(&c.checksum, 0) {
+				c.equal.pending &^= 1 << i
+				c.answers[i].Done = true
+				c.state.AnswerLikeFirst(i)
+			}
+		}
+	}
+	return c.claimEqualOwnersLocked(elapsed)
+}
+
+// claimEqualOwnersLocked returns the targets with a pending answer that have not been asked again, and marks them as asked.
+// Their answers stay pending, because the first target may still be quicker than their reads.
+func (c *readCall) claimEqualOwnersLocked(elapsed time.Duration) (mustRead uint64) {
+	mustRead = c.equal.pending &^ c.equal.askedAgain
+	c.equal.askedAgain |= mustRead
+	for i := range c.first {
+		if mustRead>>i&1 == 1 {
+			c.answers[i].Done = false
+			c.equal.askedAgainAfter[i] = elapsed
+		}
+	}
+	return mustRead
+}
+
+// askAgain sends an ordinary read to each target in the mask.
+func (c *readCall) askAgain(targetMask uint64) {
+	for ; targetMask != 0; targetMask &= targetMask - 1 {
+		c.askTarget(bits.TrailingZeros64(targetMask), nil)
+	}
+}
