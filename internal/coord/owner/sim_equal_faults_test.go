@@ -89,6 +89,7 @@ func TestSimOnlyAllReadsEveryCopy(t *testing.T) {
 	withColdKeys(t, func(c *kvtest.Cluster, read func(kvstore.Consistency) string, _ *atomic.Int64) {
 		require.Equal(c.T, coldValue("old"), read(kvstore.Quorum))
 		require.Zero(c.T, servedByOthers(c))
+		require.NotZero(c.T, c.Node(1).DB().Metrics().ServedChecksums)
 	})
 	withColdKeys(t, func(c *kvtest.Cluster, read func(kvstore.Consistency) string, _ *atomic.Int64) {
 		require.Equal(c.T, coldValue("old"), read(kvstore.All))

@@ -72,6 +72,8 @@ var nodeMetrics = []metricDef[*kvstore.Metrics]{
 	{"calls_refused_total", "Calls refused because the limit of calls under way was reached.",
 		func(r *kvstore.Metrics) any { return r.RefusedCalls }},
 	{"served_reads_total", "Replica reads for other coordinators.", func(r *kvstore.Metrics) any { return r.ServedReads }},
+	{"served_checksums_total", "Reads for other coordinators that a checksum answered, without a replica read.",
+		func(r *kvstore.Metrics) any { return r.ServedChecksums }},
 	{"served_writes_total", "Replica writes for other coordinators.", func(r *kvstore.Metrics) any { return r.ServedWrites }},
 	{"forwards_total", "Calls forwarded to another member.", func(r *kvstore.Metrics) any { return r.Forwards }},
 	{"spare_reads_total", "Hedged reads, sent because a replica was slow.",
