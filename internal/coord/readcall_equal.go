@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/coord/owner"
+	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 )
 
@@ -16,11 +17,17 @@ type equalAnswers struct {
 	pending, askedAgain uint64
 	// askedAgainAfter is the time from the start of the read until each target's second request, or 0.
 	askedAgainAfter []time.Duration
+	// checksums holds what the first targets have sent, if this node has asked for their checksums. counted has a bit for each
+	// that countAgreementsLocked has seen.
+	checksums []owner.Checksum
+	counted   uint64
 }
 
 func (e *equalAnswers) reset(targets int) {
 	e.pending = 0
 	e.askedAgain = 0
+	e.checksums = e.checksums[:0]
+	e.counted = 0
 	e.askedAgainAfter = slices.Grow(e.askedAgainAfter[:0], targets)[:targets]
 	clear(e.askedAgainAfter)
 }
@@ -76,7 +83,7 @@ func (c *readCall) resolveEqualAnswersLocked(elapsed time.Duration) (mustRead ui
 	}
 	if first.Done && first.Err == nil {
 		for i := range c.first {
-			if c.equal.pending>>i&1 == 1 && c.coord.store.Sums.IsCurrent(&c.checksum, 0) {
+			if c.equal.pending>>i&1 == 1 && c.holdsFirstRecordLocked(i, elapsed) {
 				c.equal.pending &^= 1 << i
 				c.answers[i].Done = true
 				c.state.AnswerLikeFirst(i)
@@ -84,6 +91,15 @@ func (c *readCall) resolveEqualAnswersLocked(elapsed time.Duration) (mustRead ui
 		}
 	}
 	return c.claimEqualOwnersLocked(elapsed)
+}
+
+// holdsFirstRecordLocked reports whether a target's answer "equal" stands for the record that the first target has read.
+func (c *readCall) holdsFirstRecordLocked(targetIndex int, elapsed time.Duration) bool {
+	if c.targets[0].Local() {
+		return c.coord.store.Sums.IsCurrent(&c.checksum, 0)
+	}
+	sums := c.equal.checksums
+	return targetIndex < len(sums) && sums[0].Matches(sums[targetIndex], elapsed)
 }
 
 // claimEqualOwnersLocked returns the targets with a pending answer that have not been asked again, and marks them as asked.
@@ -104,5 +120,22 @@ func (c *readCall) claimEqualOwnersLocked(elapsed time.Duration) (mustRead uint6
 func (c *readCall) askAgain(targetMask uint64) {
 	for ; targetMask != 0; targetMask &= targetMask - 1 {
 		c.askTarget(bits.TrailingZeros64(targetMask), nil)
+	}
+}
+
+// beginEqualAnswerChecks prepares assertEqualAnswersLocked for targets[:comparing], before they are asked.
+func (c *readCall) beginEqualAnswerChecks(comparing int) (checks []store.EqualAnswerCheck) {
+	for _, t := range c.targets[:comparing] {
+		checks = append(checks, c.coord.store.BeginEqualAnswerCheck(t.UID, lsm.Token(c.key)))
+	}
+	return checks
+}
+
+// assertEqualAnswersLocked asserts that each target whose answer "equal" has counted does hold the first target's record.
+func (c *readCall) assertEqualAnswersLocked(checks []store.EqualAnswerCheck) {
+	for i := range checks {
+		if c.state.IsLikeFirst(i) {
+			c.coord.store.AssertEqualAnswer(&checks[i], c.targets[0].UID, c.records[0])
+		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/lsm"
@@ -95,8 +96,17 @@ func TestChecksumThatOmitsRecordsIsNotOffered(t *testing.T) {
 	require.True(t, s.Sums.Take(coveringK()))
 }
 
-// A group commit makes all its records visible before it completes the first write.
 func TestNoChecksumWhileAWriteIsInFlight(t *testing.T) {
+	require.False(t, takeDuringGroupCommit(t))
+	if defences.Switch("ChecksumInFlight") != nil {
+		defer defences.Off("ChecksumInFlight")()
+		t.Run("without the rule", func(t *testing.T) { require.True(t, takeDuringGroupCommit(t)) })
+	}
+}
+
+// takeDuringGroupCommit reports whether a checksum can be taken that omits a visible record. A group commit makes all its
+// records visible before it completes the first write.
+func takeDuringGroupCommit(t *testing.T) (taken bool) {
 	s := openOwner(t)
 	logIsHeld, release, finished := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	holder := writeOf(200, "other")
@@ -107,7 +117,7 @@ func TestNoChecksumWhileAWriteIsInFlight(t *testing.T) {
 	require.Equal(t, Handled, s.ApplyWrite(holder))
 	<-logIsHeld
 
-	var isVisible, taken bool
+	var isVisible bool
 	first, second := writeOf(300, "other"), writeOf(300, "k")
 	first.Done = func(error) {
 		s.VisitRecordIfInMemory([]byte("k"), func(c LocalRecord) { isVisible = c.Dot.Stamp == 300 })
@@ -119,8 +129,8 @@ func TestNoChecksumWhileAWriteIsInFlight(t *testing.T) {
 	close(release)
 	<-finished
 	require.True(t, isVisible)
-	require.False(t, taken)
 	require.True(t, s.Sums.Take(coveringK()))
+	return taken
 }
 
 func TestWriteOvertakesChecksum(t *testing.T) {

@@ -19,13 +19,19 @@ const (
 )
 
 // searchGuards are the conditions of the rule.
-type searchGuards struct{ inFlight, overtaken, rechecked, promise, unknown bool }
+type searchGuards struct {
+	// withoutCopy makes a third node the coordinator, which compares the checksums once both owners have answered.
+	withoutCopy                                                 bool
+	inFlight, overtaken, rechecked, promise, unknown, age, same bool
+}
 
 type searchOwner struct {
 	// A write is first begun, then visible to readers, and then completed. counted is what the checksum includes.
 	begun, visible, completed, counted uint8
 	horizon                            uint8
 	unknown, hasRestarted              bool
+	// becameKnown is set if the checksum became known after the other owner's was taken, and thus during the read.
+	becameKnown bool
 
 	// step counts the owner's steps in the read. It takes its checksum, looks at the key, and checks that the checksum is
 	// current.
@@ -40,7 +46,7 @@ type searchOwner struct {
 type searchChecksum struct{ counted, horizon uint8 }
 
 type searchState struct {
-	// The first owner reads its record, and is the coordinator. The second answers "equal".
+	// The first owner reads its record, and the second answers "equal".
 	owners [2]searchOwner
 	// hasPromise is set while the second owner has an open ballot, and wouldDoubt if an ordinary answer would have said so.
 	hasPromise, wouldDoubt bool
@@ -86,6 +92,7 @@ func ownerSteps(next []searchState, s searchState, i int) []searchState {
 			step(func(o *searchOwner) {
 				o.horizon, o.changed = horizon, o.isReading()
 				o.counted &^= below
+				o.becameKnown = o.becameKnown || (o.unknown && o.step == 0 && other.step > 0)
 				o.unknown = false
 			})
 		}
@@ -113,11 +120,16 @@ func (g searchGuards) readStep(next []searchState, s searchState, i int) []searc
 		isInFlight := (o.begun^o.completed)&writesOfKey != 0
 		ok = !(g.inFlight && isInFlight) && !(g.unknown && o.unknown)
 		if other.step > 0 {
-			ok = ok && o.taken == other.taken
-		} else {
+			// A read whose checksums differ can only fall back, so the search need not follow it to the comparison.
+			ok = ok && !(g.same && o.taken != other.taken)
+		} else if !g.withoutCopy {
 			// The second owner waits for the coordinator's checksum.
 			ok = ok && i == 0
 		}
+		if g.withoutCopy && g.age && o.becameKnown {
+			ok = false
+		}
+		o.becameKnown = false
 	case 1:
 		o.record = o.visible & writesOfKey
 		ok = true
@@ -127,7 +139,9 @@ func (g searchGuards) readStep(next []searchState, s searchState, i int) []searc
 		}
 	case 2:
 		if i == 0 {
-			ok = other.step == stepsOfEachOwner && !(g.overtaken && o.changed)
+			// Only a coordinator can put off this check until the second owner has answered.
+			isDue := g.withoutCopy || other.step == stepsOfEachOwner
+			ok = isDue && !(g.overtaken && o.changed)
 		} else {
 			ok = !(g.rechecked && o.changed)
 		}
@@ -181,21 +195,30 @@ func (g searchGuards) search() (r searchResult) {
 }
 
 func TestSearchEqualReads(t *testing.T) {
-	all := searchGuards{true, true, true, true, true}
-	r := all.search()
-	require.Empty(t, r.violation)
-	require.Positive(t, r.besideOtherKey)
-	t.Logf("%d states, of which %d end with equal", r.states, r.equalAnswers)
+	for _, withoutCopy := range []bool{false, true} {
+		t.Run(fmt.Sprint("withoutCopy=", withoutCopy), func(t *testing.T) {
+			all := searchGuards{withoutCopy, true, true, true, true, true, true, true}
+			r := all.search()
+			require.Empty(t, r.violation)
+			require.Positive(t, r.besideOtherKey)
+			t.Logf("%d states, of which %d end with equal", r.states, r.equalAnswers)
 
-	for name, remove := range map[string]func(*searchGuards){
-		"writes in flight":              func(g *searchGuards) { g.inFlight = false },
-		"writes during the own read":    func(g *searchGuards) { g.overtaken = false },
-		"writes during the comparison":  func(g *searchGuards) { g.rechecked = false },
-		"open ballots":                  func(g *searchGuards) { g.promise = false },
-		"checksums that a restart lost": func(g *searchGuards) { g.unknown = false },
-	} {
-		weaker := all
-		remove(&weaker)
-		require.NotEmpty(t, weaker.search().violation, name)
+			removals := map[string]func(*searchGuards){
+				"writes in flight":              func(g *searchGuards) { g.inFlight = false },
+				"writes during the first read":  func(g *searchGuards) { g.overtaken = false },
+				"writes during the comparison":  func(g *searchGuards) { g.rechecked = false },
+				"open ballots":                  func(g *searchGuards) { g.promise = false },
+				"checksums that a restart lost": func(g *searchGuards) { g.unknown = false },
+				"different checksums":           func(g *searchGuards) { g.same = false },
+			}
+			if withoutCopy {
+				removals["checksums that became known during the read"] = func(g *searchGuards) { g.age = false }
+			}
+			for name, remove := range removals {
+				weaker := all
+				remove(&weaker)
+				require.NotEmpty(t, weaker.search().violation, name)
+			}
+		})
 	}
 }
