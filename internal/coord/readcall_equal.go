@@ -32,15 +32,10 @@ func (e *equalAnswers) reset(targets int) {
 	clear(e.askedAgainAfter)
 }
 
-// askFirstTargetsUnlessEqual is like askFirstTargets if this node is the first target, and has been claimed. If its copy is
-// not in memory, the others would probably need their disks too, so it offers its checksum to targets[1:comparing].
+// askFirstTargetsUnlessEqual is like askFirstTargets if this node is the first target, and has been claimed. It offers its
+// checksum to targets[1:comparing], even for a key in its memory, since they may not have the key in theirs.
 func (c *readCall) askFirstTargetsUnlessEqual(count, comparing int) {
-	c.refs.Add(1)
-	var offer []byte
-	inMemory := c.readLocalMemory(0)
-	if !inMemory {
-		offer = c.encodeOffer(comparing)
-	}
+	offer := c.encodeOffer(comparing)
 	for range count - 1 {
 		i := c.claimNextTarget()
 		if offer != nil && i > 0 && i < comparing && c.targets[i].ComparesChecksums() && !c.needsLatencySample(i) {
@@ -49,9 +44,7 @@ func (c *readCall) askFirstTargetsUnlessEqual(count, comparing int) {
 			c.askTarget(i, nil)
 		}
 	}
-	if !inMemory {
-		c.readLocalDisk(0)
-	}
+	c.askTarget(0, nil)
 }
 
 // encodeOffer takes this node's checksum, and returns the start of a request that offers it. It returns nil if there is none.

@@ -155,9 +155,13 @@ func TestSimSlowOwner(t *testing.T) {
 			c.SlowDisk(2, 0)
 			load(10 * time.Second)
 			require.Empty(c.T, degraded(c, c.Node(0)))
-			served := c.Node(2).DB().Metrics().ServedReads
+			answers := func() uint64 {
+				m := c.Node(2).DB().Metrics()
+				return m.ServedReads + m.ServedChecksums
+			}
+			served := answers()
 			load(5 * time.Second)
-			require.Greater(c.T, c.Node(2).DB().Metrics().ServedReads-served, uint64(250))
+			require.Greater(c.T, answers()-served, uint64(250))
 		})
 		t.Logf("the quantile 0.99 was %v and is %v with a slow owner", before, slow)
 		return before, slow

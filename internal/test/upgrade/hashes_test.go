@@ -41,6 +41,8 @@ func testHashes(t *testing.T, before, after build) {
 		digests, misses := total("digests"), total("digest misses")
 		for _, n := range nodes {
 			require.Equal(t, elements, n.must(t, question{Do: "elements", Key: "large"}).Values)
+			// At Quorum, an owner with an equal checksum sends no digest.
+			require.Equal(t, elements, n.must(t, question{Do: "elements of all", Key: "large"}).Values)
 		}
 		require.Greater(t, total("digests"), digests)
 		require.Equal(t, misses, total("digest misses"))

@@ -179,6 +179,8 @@ func do(db *kvstore.DB, q question) (a answer, err error) {
 		err = db.Set(q.Key).Remove(ctx, q.Value)
 	case "elements":
 		a.Values, err = db.Set(q.Key).Elements(ctx)
+	case "elements of all":
+		a.Values, err = db.Set(q.Key).Elements(ctx, kvstore.All)
 	case "field":
 		err = db.Map(q.Key).Register("field").Put(ctx, []byte(q.Value))
 	case "fielded":
