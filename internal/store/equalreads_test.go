@@ -1,11 +1,13 @@
 package store
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/lsm"
@@ -58,6 +60,9 @@ func TestOwnerConfirmsOnlyWhatAReadWouldFind(t *testing.T) {
 		"a promise": {owner: func(_ *testing.T, s *Store) {
 			s.Ballots.Prepare(run.Now(), &paxos.Prepare{Key: "k", Token: tokenOfK, Ballot: 300, Decided: func(replica.Status, uint64) {}})
 		}},
+		"a promise for another key of the range": {confirms: true, owner: func(_ *testing.T, s *Store) {
+			s.Ballots.Prepare(run.Now(), &paxos.Prepare{Key: "j", Token: tokenOfK ^ 1, Ballot: 300, Decided: func(replica.Status, uint64) {}})
+		}},
 		"a range promise": {owner: func(_ *testing.T, s *Store) { s.Ballots.RaiseRangePromise(tokenOfK, tokenOfK, 300) }},
 		"a range promise below the horizon": {confirms: true,
 			both:  func(t *testing.T, s *Store) { advanceHorizon(t, s, 400) },
@@ -91,8 +96,17 @@ func TestChecksumThatOmitsRecordsIsNotOffered(t *testing.T) {
 	require.True(t, s.Sums.Take(coveringK()))
 }
 
-// A group commit makes all its records visible before it completes the first write.
 func TestNoChecksumWhileAWriteIsInFlight(t *testing.T) {
+	require.False(t, takeDuringGroupCommit(t))
+	if defences.Switch("ChecksumInFlight") != nil {
+		defer defences.Off("ChecksumInFlight")()
+		t.Run("without the rule", func(t *testing.T) { require.True(t, takeDuringGroupCommit(t)) })
+	}
+}
+
+// takeDuringGroupCommit reports whether a checksum can be taken that omits a visible record. A group commit makes all its
+// records visible before it completes the first write.
+func takeDuringGroupCommit(t *testing.T) (taken bool) {
 	s := openOwner(t)
 	logIsHeld, release, finished := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	holder := writeOf(200, "other")
@@ -103,7 +117,7 @@ func TestNoChecksumWhileAWriteIsInFlight(t *testing.T) {
 	require.Equal(t, Handled, s.ApplyWrite(holder))
 	<-logIsHeld
 
-	var isVisible, taken bool
+	var isVisible bool
 	first, second := writeOf(300, "other"), writeOf(300, "k")
 	first.Done = func(error) {
 		s.VisitRecordIfInMemory([]byte("k"), func(c LocalRecord) { isVisible = c.Dot.Stamp == 300 })
@@ -115,8 +129,8 @@ func TestNoChecksumWhileAWriteIsInFlight(t *testing.T) {
 	close(release)
 	<-finished
 	require.True(t, isVisible)
-	require.False(t, taken)
 	require.True(t, s.Sums.Take(coveringK()))
+	return taken
 }
 
 func TestWriteOvertakesChecksum(t *testing.T) {
@@ -127,6 +141,29 @@ func TestWriteOvertakesChecksum(t *testing.T) {
 	require.True(t, s.Sums.IsCurrent(c, 0))
 	require.NoError(t, s.ApplyWriteAndWait(writeOf(200, "k")))
 	require.False(t, s.Sums.IsCurrent(c, 0))
+}
+
+func TestOnlyScansNoticeOtherKeysOfThePartition(t *testing.T) {
+	s := openOwner(t)
+	layout := s.Place().Ring
+	neighbour := "n"
+	for i := 0; layout.Partition(lsm.Token([]byte(neighbour))) != layout.Partition(tokenOfK); i++ {
+		neighbour = fmt.Sprint("n", i)
+	}
+	get, scan := coveringK(), new(RangeChecksum)
+	scan.Cover(layout.Range(layout.Partition(tokenOfK)))
+	require.True(t, s.Sums.Take(get))
+	require.True(t, s.Sums.Take(scan))
+	require.NoError(t, s.ApplyWriteAndWait(writeOf(200, neighbour)))
+	require.True(t, s.Sums.IsCurrent(get, 0))
+	require.False(t, s.Sums.IsCurrent(scan, 0))
+}
+
+func TestStripesScaleWithMemory(t *testing.T) {
+	place := openOwner(t).Place()
+	for memoryBytes, want := range map[int64]int{1 << 20: 256, 64 << 20: 4096, 224 << 20: 16384, 1 << 40: 65536} {
+		require.Equal(t, want, stripeCount(place, memoryBytes), memoryBytes)
+	}
 }
 
 func TestReadsDoNotTakeTheLogsMutex(t *testing.T) {

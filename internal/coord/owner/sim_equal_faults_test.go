@@ -89,6 +89,7 @@ func TestSimOnlyAllReadsEveryCopy(t *testing.T) {
 	withColdKeys(t, func(c *kvtest.Cluster, read func(kvstore.Consistency) string, _ *atomic.Int64) {
 		require.Equal(c.T, coldValue("old"), read(kvstore.Quorum))
 		require.Zero(c.T, servedByOthers(c))
+		require.NotZero(c.T, c.Node(1).DB().Metrics().ServedChecksums)
 	})
 	withColdKeys(t, func(c *kvtest.Cluster, read func(kvstore.Consistency) string, _ *atomic.Int64) {
 		require.Equal(c.T, coldValue("old"), read(kvstore.All))
@@ -117,8 +118,12 @@ func TestSimWriteOvertakesEqualRead(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		db := c.Node(0).DB()
 		require.NoError(c.T, probe.StoreLocally(db, coldKey(0), []byte("new"), probe.Store(db).Clock.TimestampAtNowPlus(0)))
-		require.Equal(c.T, "new", <-got)
-		require.GreaterOrEqual(c.T, sim.CountNodesWithValue(c, coldKey(0), []byte("new")), 2)
+		// The write is concurrent with the read, which may thus return either value.
+		if value := <-got; value != coldValue("old") {
+			require.Equal(c.T, "new", value)
+			require.GreaterOrEqual(c.T, sim.CountNodesWithValue(c, coldKey(0), []byte("new")), 2)
+		}
+		require.NotZero(c.T, servedByOthers(c), "the answer \"equal\" has counted")
 	})
 }
 
