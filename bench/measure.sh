@@ -3,7 +3,7 @@
 # It needs Linux, Go, 12 GB of memory and an otherwise idle machine.
 set -eu -o pipefail
 
-all_parts=(lasting short light kill outage overload-cpu overload-disk tail)
+all_parts=(lasting handlers handlers-sizes nine short light kill outage overload-cpu overload-disk tail)
 
 usage() {
 	cat >&2 <<EOF
@@ -94,6 +94,13 @@ run_part() {
 	lasting)
 		measure lasting-main -suite sustained -rounds 3 -systems kvstore,kvstore-cached,etcd -workloads put,get,touch,count
 		;;
+	handlers) measure handlers -suite handlers -rounds 3 ;;
+	handlers-sizes)
+		local flags=(-suite handlers -rounds 3 -warm 300ms -time 1s -workloads get,put)
+		measure handlers-10b "${flags[@]}" -value 10 &&
+			measure handlers-10kb "${flags[@]}" -value 10000 -keys 1000
+		;;
+	nine) measure nine -suite sustained -rounds 3 -systems kvstore -workloads get -nodes 9 -keys 4000000 -time 5s ;;
 	short)
 		measure main -suite calls -warm 500ms -time 1s -systems kvstore,dragonboat,dragonboat-spread,etcd \
 			-workloads put,get,touch,count,set-add-10,lock
@@ -135,7 +142,8 @@ mkdir -p "$out"
 is_finished() { grep -qF "$(printf '%s\t' "$1" "$commit" "$machine")" "$record"; }
 
 echo "Building commit $commit on $machine." >&2
-go build -C "$bench/cluster" -tags peers,dragonboat -o "$work/cluster" .
+# CI's GOFLAGS turn off the optimizer for go-redis, which would slow down Valkey's callers.
+go build -C "$bench/cluster" -tags peers,dragonboat -gcflags=github.com/redis/...= -o "$work/cluster" .
 if [[ " ${parts[*]} " == *" tail "* ]]; then
 	go build -C "$bench/large" -o "$work/large" .
 	go build -C "$bench/../cmd/kvctl" -o "$work/kvctl" .

@@ -135,8 +135,9 @@ func (n *dragonboatNode) locker(name string) (func(context.Context) error, error
 	return pollingLocker(take, release), nil
 }
 
-func (n *dragonboatNode) incrementCounter(ctx context.Context, key string) error {
-	return n.incrementCounterOnce(ctx, key, "")
+func (n *dragonboatNode) incrementCounter(ctx context.Context, key string) (int64, error) {
+	r, err := n.host.SyncPropose(ctx, n.session, appendWord(newCommand(commandCount, key, 0), ""))
+	return int64(r.Value), err
 }
 
 func (n *dragonboatNode) incrementCounterOnce(ctx context.Context, key, request string) error {

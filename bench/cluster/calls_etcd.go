@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -17,29 +18,31 @@ func (s etcdStore) create(ctx context.Context, key string, value []byte) error {
 	return err
 }
 
-// update reads the key only once. Each retry uses the value that the failed transaction returned.
 func (s etcdStore) update(ctx context.Context, key string, _ bool) error {
+	_, err := s.incrementCounter(ctx, key)
+	return err
+}
+
+// incrementCounter reads the key only once. Each retry uses the value that the failed transaction returned.
+func (s etcdStore) incrementCounter(ctx context.Context, key string) (int64, error) {
 	r, err := s.kv.Get(ctx, key)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	var value []byte
+	var value, next []byte
 	var revision int64
 	if len(r.Kvs) > 0 {
 		value = r.Kvs[0].Value
 		revision = r.Kvs[0].ModRevision
 	}
 	for err = errConditionFailed; err == errConditionFailed; {
-		value, revision, err = s.putIf(ctx, key, incremented(value), revision)
+		next = incremented(value)
+		value, revision, err = s.putIf(ctx, key, next, revision)
 	}
-	return err
+	return int64(binary.LittleEndian.Uint64(next)), err
 }
 
 func (etcdStore) touch(context.Context, string) error { return errors.ErrUnsupported }
-
-func (s etcdStore) incrementCounter(ctx context.Context, key string) error {
-	return s.update(ctx, key, false)
-}
 
 func (s etcdStore) putCounters(ctx context.Context, keys []string) error {
 	return s.putMany(ctx, keys, incremented(make([]byte, 8)))

@@ -30,9 +30,8 @@ func (s kvStore) touch(ctx context.Context, key string) error {
 	return s.fullStore().Touch(ctx, key, time.Hour)
 }
 
-func (s kvStore) incrementCounter(ctx context.Context, key string) error {
-	_, err := s.fullStore().Counter(key).AddAndGet(ctx, 1)
-	return err
+func (s kvStore) incrementCounter(ctx context.Context, key string) (int64, error) {
+	return s.fullStore().Counter(key).AddAndGet(ctx, 1)
 }
 
 func (s kvStore) incrementCounterOnce(ctx context.Context, key, request string) error {

@@ -108,8 +108,9 @@ func (s postgresStore) locker(name string) (func(context.Context) error, error) 
 	return pollingLocker(take, release), nil
 }
 
-func (s postgresStore) incrementCounter(ctx context.Context, key string) error {
-	return s.pool.QueryRow(ctx, `insert into counters values ($1, 1)`+orIncrement, key).Scan(new(int64))
+func (s postgresStore) incrementCounter(ctx context.Context, key string) (sum int64, err error) {
+	err = s.pool.QueryRow(ctx, `insert into counters values ($1, 1)`+orIncrement, key).Scan(&sum)
+	return sum, err
 }
 
 func (s postgresStore) putCounters(ctx context.Context, keys []string) error {

@@ -110,8 +110,8 @@ func (s plainRedis) locker(name string) (func(context.Context) error, error) {
 	return pollingLocker(take, release), nil
 }
 
-func (s plainRedis) incrementCounter(ctx context.Context, key string) error {
-	return s.write(ctx, "INCR", key).Err()
+func (s plainRedis) incrementCounter(ctx context.Context, key string) (int64, error) {
+	return s.write(ctx, "INCR", key).Int64()
 }
 
 func (s plainRedis) incrementCounterOnce(ctx context.Context, key, request string) error {

@@ -94,7 +94,8 @@ func updateRandomKey(ctx context.Context, s fixture) error {
 func updateHotKey(ctx context.Context, s fixture) error   { return s.update(ctx, s.keys[0], true) }
 func touchRandomKey(ctx context.Context, s fixture) error { return s.touch(ctx, s.randomKey()) }
 func incrementRandomCounter(ctx context.Context, s fixture) error {
-	return s.incrementCounter(ctx, s.randomKey())
+	_, err := s.incrementCounter(ctx, s.randomKey())
+	return err
 }
 func incrementWithRequestID(ctx context.Context, s fixture) error {
 	return s.incrementCounterOnce(ctx, s.randomKey(), randomID())

@@ -47,6 +47,11 @@ func nodeID(i int) string { return fmt.Sprint("n", i+1) }
 // done or kill is called.
 func (c *cluster) start(ctx context.Context, o options, name string, w workload, dir string) error {
 	c.system = systems[name]
+	inHandlers := suites[o.suite].inHandlers
+	if inHandlers {
+		// The service has the same number of instances, whether or not they embed the store.
+		c.system.dialers = o.nodes
+	}
 	n := cmp.Or(c.system.nodes, o.nodes)
 	addrs, err := freeAddrs(2 * n)
 	if err != nil {
@@ -94,7 +99,16 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 			return err
 		}
 	}
-	_, err = runCommand(c.nodes[n:], "open")
+	if _, err := runCommand(c.nodes[n:], "open"); err != nil || !inHandlers {
+		return err
+	}
+	if config.Handlers, err = c.startHandlers(); err != nil {
+		return err
+	}
+	if err := add("load", ""); err != nil {
+		return err
+	}
+	_, err = runCommand(c.nodes[len(c.nodes)-1:], "open")
 	return err
 }
 
@@ -161,6 +175,8 @@ func (p *process) kill() {
 func (c *cluster) distributeCallers(o options, cmd command, label string) func(int) command {
 	return func(i int) command {
 		switch last := len(c.nodes) - 1; {
+		case c.nodes[last].config.Handlers != nil:
+			cmd.Callers = evenShare(o.callers, last-i, 1)
 		case c.system.dial != nil:
 			cmd.Callers = evenShare(o.callers, last-i, c.system.callerProcesses())
 		case c.system.atLeader:

@@ -61,6 +61,8 @@ func (d *data) key(i int) string {
 // value returns the value of key i, reusing buf.
 func (d *data) value(buf []byte, i int) []byte {
 	key := d.key(i)
+	// A value that is shorter than its key holds the key's last digits.
+	key = key[max(len(key)-d.valueBytes, 0):]
 	return append(append(buf[:0], key...), d.random[hashKeyNumber(i)%valueOffsets:][:d.valueBytes-len(key)]...)
 }
 

@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-const suiteNames = "embedded, client, failure, phases, sustained, light, overload, levels, strong, strong-failure, calls, redis"
+const suiteNames = "embedded, client, failure, phases, sustained, light, overload, levels, strong, strong-failure, calls, redis, handlers"
 
 // options holds the settings of a benchmark run.
 type options struct {
@@ -74,17 +74,17 @@ func parseFlags(args []string) (o options) {
 	f.IntVar(&o.nodes, "nodes", 3, "nodes, one process each")
 	f.IntVar(&o.callers, "callers", 64, "callers in all, spread over the nodes")
 	f.IntVar(&o.maxCalls, "max-calls", 0, "Options.MaxCalls of each kvstore node; default no limit")
-	f.IntVar(&o.keys, "keys", 0, "keys of 16 bytes; default 100000, 20000 for calls and redis, 2000000 for sustained")
-	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
+	f.IntVar(&o.keys, "keys", 0, "keys of 16 bytes; default 100000, 20000 for calls, redis and handlers, 2000000 for sustained")
+	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 8")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
 	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 300ms for calls, "+
-		"1s for redis, 1m for sustained, 3s for phases, 7s for overload")
+		"1s for redis, 2s for handlers, 1m for sustained, 3s for phases, 7s for overload")
 	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 75ms for calls, "+
-		"250ms for redis, 1s for phases, sustained, light and levels, 5s for overload")
+		"250ms for redis, 500ms for handlers, 1s for phases, sustained, light and levels, 5s for overload")
 	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases, "+
-		"10s for calls, redis and sustained, 1s for overload")
+		"10s for calls, redis, handlers and sustained, 1s for overload")
 	f.DurationVar(&o.cellTimeout, "patience", 0,
-		"a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and sustained")
+		"a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases, handlers and sustained")
 	f.DurationVar(&o.syncInterval, "every", time.Second, "sync interval of the unsynced workload")
 	f.StringVar(&o.profiles, "profiles", "", "directory for CPU profiles of each process in the measured time")
 	f.StringVar(&o.dir, "dir", "", "where the nodes keep their data, default a temporary directory; use a real disk")

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -33,6 +34,8 @@ type nodeConfig struct {
 	Seeds []string
 	// Fronts lists the nodes' client addresses, for systems that serve clients on a second port.
 	Fronts []string
+	// Handlers, if set, lists the HTTP servers that this process's callers use instead of the system's client.
+	Handlers []string
 	// Every is the sync interval. Zero syncs every write.
 	Every time.Duration
 	// Deadline is the timeout of each call.
@@ -52,6 +55,9 @@ type nodeConfig struct {
 	// SideBySide is set if other clusters run on the same machine. They can occupy the CPU for seconds, which must
 	// not trigger an election.
 	SideBySide bool
+
+	// tls is Options.TLS of a kvstore node. The node's own process sets it.
+	tls *tls.Config
 }
 
 func (c nodeConfig) index() int         { return slices.Index(c.Seeds, c.Listen) }
@@ -90,6 +96,8 @@ type answer struct {
 	Peak   int64
 	Ordeal outageStats
 	Leads  bool
+	// Addr is the address of the HTTP server that the "serve" command has started.
+	Addr string
 	// Hints is the number of pending hints plus the number of partitions that need anti-entropy.
 	Hints    int
 	Flushing bool
@@ -105,6 +113,7 @@ type counters struct {
 	LogWrites    uint64
 	LogSyncs     uint64
 	CacheMisses  uint64
+	TableReads   uint64
 	// Hints counts the writes that a replica missed, whether they were stored as hints or left to anti-entropy.
 	Hints uint64
 }
@@ -175,7 +184,9 @@ func serve(config nodeConfig, in io.Reader, out io.Writer) error {
 }
 
 func (c *childProcess) open(config nodeConfig) (err error) {
-	if s := systems[config.System]; config.Listen == "" {
+	if s := systems[config.System]; config.Handlers != nil {
+		c.store, err = dialHandlers(config)
+	} else if config.Listen == "" {
 		c.store, err = s.dial(context.Background(), config)
 	} else if err = os.MkdirAll(config.Dir, 0o700); err == nil {
 		c.node, err = s.open(config)
@@ -192,6 +203,8 @@ func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error)
 		return callWithTimeout(ctx, startTimeout, c.node.ready)
 	case "leads":
 		a.Leads = c.node.isLeader()
+	case "serve":
+		a.Addr, err = serveHandlers(c.store, c.deadline)
 	case "state":
 		if n, ok := c.node.(kvNode); ok {
 			m := n.db.Metrics()
@@ -274,6 +287,7 @@ func (c *childProcess) readCounters(ctx context.Context, to *counters) (err erro
 		to.LogWrites = m.Engine.Groups
 		to.LogSyncs = m.Engine.Syncs
 		to.CacheMisses = m.Engine.CacheMisses
+		to.TableReads = m.Engine.TableReads
 		to.Hints = m.HintsKept + m.HintsYielded
 	case externalServer:
 		to.CPU, err = n.cpuTime(ctx)

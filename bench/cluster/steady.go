@@ -25,6 +25,7 @@ type outcome struct {
 	LogWrites    float64 `json:"log_writes_per_op,omitzero"`
 	LogSyncs     float64 `json:"log_syncs_per_op,omitzero"`
 	CacheMisses  float64 `json:"cache_misses_per_op,omitzero"`
+	TableReads   float64 `json:"table_reads_per_op,omitzero"`
 	Hints        float64 `json:"hints_per_op,omitzero"`
 	Syscalls     float64 `json:"syscalls_per_op,omitzero"`
 	Peak         float64 `json:"peak_resident_mb,omitzero"` // sum of the nodes' peaks
@@ -76,6 +77,7 @@ func summarize(d time.Duration, answers []answer) outcome {
 		sum.LogWrites += a.After.LogWrites - a.Before.LogWrites
 		sum.LogSyncs += a.After.LogSyncs - a.Before.LogSyncs
 		sum.CacheMisses += a.After.CacheMisses - a.Before.CacheMisses
+		sum.TableReads += a.After.TableReads - a.Before.TableReads
 		sum.Hints += a.After.Hints - a.Before.Hints
 	}
 	ops := float64(max(all.Count(), 1))
@@ -91,6 +93,7 @@ func summarize(d time.Duration, answers []answer) outcome {
 		LogWrites:    float64(sum.LogWrites) / ops,
 		LogSyncs:     float64(sum.LogSyncs) / ops,
 		CacheMisses:  float64(sum.CacheMisses) / ops,
+		TableReads:   float64(sum.TableReads) / ops,
 		Hints:        float64(sum.Hints) / ops,
 		Peak:         float64(peak) / 1e6,
 	}

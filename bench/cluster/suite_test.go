@@ -37,7 +37,8 @@ func brief(t *testing.T, out string, args ...string) ([]result, error) {
 
 // needServer skips a system whose server is another program, unless that is there and the test may take long.
 func needServer(t *testing.T, system string) {
-	program := map[string]string{"redis": "redis-server", "valkey": "valkey-server", "valkey-primary": "valkey-server", "postgres": "postgres"}[system]
+	program := map[string]string{"redis": "redis-server", "valkey": "valkey-server", "valkey-primary": "valkey-server",
+		pipelinedValkey: "valkey-server", "postgres": "postgres"}[system]
 	if program == "" {
 		return
 	}

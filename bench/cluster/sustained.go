@@ -203,15 +203,17 @@ func (l load) loadCaches(ctx context.Context) error {
 // serviceCaller returns the operation for callTouch, callCount or callCart.
 func (l load) serviceCaller() (func(context.Context) error, error) {
 	s, isService := l.store.(service)
+	counters, hasCounters := l.store.(counterStore)
 	hashes, hasHashes := l.store.(hashService)
 	switch call := l.Mix.Call; {
 	case call == callTouch && isService:
 		return func(ctx context.Context) error {
 			return s.touch(ctx, l.key(rand.IntN(l.keyCount)))
 		}, nil
-	case call == callCount && isService:
+	case call == callCount && hasCounters:
 		return func(ctx context.Context) error {
-			return s.incrementCounter(ctx, counterName(rand.IntN(l.counterCount())))
+			_, err := counters.incrementCounter(ctx, counterName(rand.IntN(l.counterCount())))
+			return err
 		}, nil
 	case call == callCart && hasHashes:
 		products := elementsOfSet(productsPerCart)

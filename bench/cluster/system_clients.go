@@ -63,8 +63,11 @@ func dialClients(ctx context.Context, c nodeConfig) (_ store, err error) {
 
 // storeForCaller returns the store that caller i should use.
 func storeForCaller(s store, i int) store {
-	if several, ok := s.(*severalClients); ok {
-		return several.all[i%len(several.all)]
+	switch s := s.(type) {
+	case *severalClients:
+		return s.all[i%len(s.all)]
+	case *handlerLoad:
+		return s.conns[i]
 	}
 	return s
 }

@@ -42,7 +42,7 @@ type kvNode struct {
 // the node.
 func openKV(listen func(nodeConfig, *kvstore.DB) error) func(nodeConfig) (node, error) {
 	return func(c nodeConfig) (node, error) {
-		o := &kvstore.Options{NodeID: c.ID, Listen: c.Listen, Seeds: c.Seeds, Expect: len(c.Seeds), MemoryBytes: c.MemoryBytes}
+		o := &kvstore.Options{NodeID: c.ID, Listen: c.Listen, Seeds: c.Seeds, Expect: len(c.Seeds), MemoryBytes: c.MemoryBytes, TLS: c.tls}
 		if c.Joins {
 			o.Expect = 0
 		}

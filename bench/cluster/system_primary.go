@@ -1,16 +1,41 @@
 package main
 
-import "context"
+import (
+	"context"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// pipelinedValkey is valkey-primary with a client that sends the gets of different callers together.
+const pipelinedValkey = "valkey-pipelined"
 
 // init registers Redis and Valkey without cluster mode. One primary and two replicas hold three copies of the data.
 func init() {
 	systems["redis-primary"] = system{open: openPrimary("redis-server"), dial: dialPrimary, nodes: 3, alwaysSyncs: true}
 	systems["valkey-primary"] = system{open: openPrimary("valkey-server"), dial: dialPrimary, nodes: 3, alwaysSyncs: true}
+	systems[pipelinedValkey] = system{open: openPrimary("valkey-server"), dial: dialPipelined, nodes: 3, alwaysSyncs: true}
 }
 
 func dialPrimary(ctx context.Context, c nodeConfig) (store, error) {
 	s := newPlainRedis(c, c.Fronts[:1], true)
 	return s, s.loadScripts(ctx)
+}
+
+// A pipelinedRedis pipelines only gets, because the WAIT of a write would block the shared connection.
+type pipelinedRedis struct {
+	plainRedis
+	gets *redis.AutoPipeliner
+}
+
+func dialPipelined(_ context.Context, c nodeConfig) (store, error) {
+	s := newPlainRedis(c, c.Fronts[:1], true)
+	gets, err := s.clients[0].AutoPipeline()
+	return pipelinedRedis{s, gets}, err
+}
+
+func (s pipelinedRedis) get(ctx context.Context, key string, _ level) ([]byte, error) {
+	value, err := s.gets.Get(ctx, key).Bytes()
+	return value, translateNotFound(err, redis.Nil)
 }
 
 // A primaryNode supervises one Redis server: the primary on the first node, and a replica on the others. All calls

@@ -47,6 +47,7 @@ var costColumns = []struct {
 	{"log writes/op", func(r result) float64 { return r.LogWrites }},
 	{"log syncs/op", func(r result) float64 { return r.LogSyncs }},
 	{"cache misses/op", func(r result) float64 { return r.CacheMisses }},
+	{"table reads/op", func(r result) float64 { return r.TableReads }},
 	{"hints/op", func(r result) float64 { return r.Hints }},
 	{"syscalls/op", func(r result) float64 { return r.Syscalls }},
 }

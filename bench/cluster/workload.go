@@ -81,6 +81,9 @@ type suite struct {
 	// workload before the next workload. Measurements that are compared are then only moments apart, so they can be
 	// short.
 	sideBySide bool
+
+	// inHandlers makes HTTP handlers call the store, for requests that the callers send from a process of their own.
+	inHandlers bool
 }
 
 // compares reports whether the tables should show a ratio for p. A side-by-side suite runs embedded and
