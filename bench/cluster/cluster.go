@@ -59,7 +59,8 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 	}
 	config := nodeConfig{System: name, Seeds: addrs[:n], Fronts: addrs[n:], Callers: o.callers, Deadline: o.deadline,
 		Level: w.Level, Keys: o.keys, ValueBytes: cmp.Or(w.valueBytes, o.valueBytes),
-		MemoryBytes: suites[o.suite].memoryBytes, SideBySide: suites[o.suite].sideBySide, Launcher: o.launcher, MaxCalls: o.maxCalls}
+		MemoryBytes: cmp.Or(o.memoryMiB<<20, suites[o.suite].memoryBytes),
+		SideBySide:  suites[o.suite].sideBySide, Launcher: o.launcher, MaxCalls: o.maxCalls}
 	if c.system.released {
 		config.Program = o.released
 	}

@@ -34,6 +34,8 @@ type options struct {
 	launcher string
 	// maxCalls is Options.MaxCalls of each kvstore node.
 	maxCalls int
+	// memoryMiB, if nonzero, overrides the suite's memory budget of each kvstore node.
+	memoryMiB int64
 	// saveAs is the path of the result files without their extension, built from -out and -label.
 	saveAs       string
 	perf, resume bool
@@ -74,6 +76,7 @@ func parseFlags(args []string) (o options) {
 	f.IntVar(&o.nodes, "nodes", 3, "nodes, one process each")
 	f.IntVar(&o.callers, "callers", 64, "callers in all, spread over the nodes")
 	f.IntVar(&o.maxCalls, "max-calls", 0, "Options.MaxCalls of each kvstore node; default no limit")
+	f.Int64Var(&o.memoryMiB, "memory", 0, "Options.MemoryBytes of each kvstore node, in MiB; default that of the suite")
 	f.IntVar(&o.keys, "keys", 0, "keys of 16 bytes; default 100000, 20000 for calls, redis and handlers, 2000000 for sustained")
 	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 8")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
@@ -154,6 +157,9 @@ func (o options) describeSettings() string {
 	limit := ""
 	if o.maxCalls > 0 {
 		limit = fmt.Sprintf(", MaxCalls %d", o.maxCalls)
+	}
+	if o.memoryMiB > 0 {
+		limit += fmt.Sprintf(", MemoryBytes %d MiB", o.memoryMiB)
 	}
 	return fmt.Sprintf("Suite %s: %d nodes, N=3%s, %d callers in all, keys 16 B, values %d B, %d keys, "+
 		"%v measured after %v, deadline %v, sync interval %v where unsynced. %s, %s/%s, %d CPUs.",
