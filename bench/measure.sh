@@ -100,7 +100,7 @@ run_part() {
 		measure handlers-10b "${flags[@]}" -value 10 &&
 			measure handlers-10kb "${flags[@]}" -value 10000 -keys 1000
 		;;
-	nine) measure nine -suite sustained -rounds 3 -systems kvstore -workloads get -nodes 9 -keys 1500000 -memory 16 -time 5s ;;
+	nine) measure nine -suite sustained -rounds 3 -systems kvstore -workloads get -nodes 9 -keys 1000000 -memory 16 -time 5s ;;
 	short)
 		measure main -suite calls -warm 500ms -time 1s -systems kvstore,dragonboat,dragonboat-spread,etcd \
 			-workloads put,get,touch,count,set-add-10,lock
