@@ -3,7 +3,7 @@
 //
 // A Lifecycle tracks a node from Open to Close. A ShutdownGate counts active calls, Workers limits goroutines, and a Pool
 // limits per-call state objects. A Barrier lets a state change wait for operations that saw the old state.
-// SlicePool and GrowStack reduce the runtime's overhead in multi-key calls. A Sweeper lets calls share one timer.
+// ReusedWorkers, SlicePool and GrowStack reduce the runtime's overhead. A Sweeper lets calls share one timer.
 //
 // Rules:
 //   - Start a goroutine that outlives its caller with a Lifecycle or Workers, so that Close waits for it.
