@@ -37,6 +37,12 @@ type AdaptiveYielder struct {
 // Yield lets other goroutines run, unless recent yields took too long.
 func (y *AdaptiveYielder) Yield() { y.Offer(runtime.Gosched) }
 
+// IsSuspended reports whether Yield currently does nothing, because the processors are busy with other work.
+func (y *AdaptiveYielder) IsSuspended() bool {
+	until := y.backoffUntil.Load()
+	return until != nil && Now().Before(*until)
+}
+
 // Offer is like Yield, but calls the given function instead of runtime.Gosched.
 func (y *AdaptiveYielder) Offer(yield func()) {
 	began := Now()

@@ -5,6 +5,8 @@ package nodetest
 import (
 	"fmt"
 	"math"
+	"net/http"
+	"net/http/httptest"
 	"runtime"
 	"runtime/debug"
 	"strconv"
@@ -182,6 +184,45 @@ func TestPathCost(t *testing.T) {
 			checkAllocs(t, dbs, c.op, c.allocs)
 		})
 	}
+	t.Run("get in an HTTP handler", func(t *testing.T) {
+		dbs := launch.OpenThreeNodes(t, quiet)
+		each(t, dbs, len(keys), put)
+		checkWritesInHandlers(t, dbs, get(kvstore.Quorum), 0.45)
+	})
+}
+
+// checkWritesInHandlers bounds the socket writes of op when net/http handlers call it on the first node. The network
+// poller wakes those callers, whereas replies wake the callers in a loop.
+func checkWritesInHandlers(t *testing.T, dbs []*kvstore.DB, op func(*kvstore.DB, int) error, maxWrites float64) {
+	const callers, calls = 24, 1000
+	var served atomic.Int64
+	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		assert.NoError(t, op(dbs[0], int(served.Add(1))))
+	}))
+	defer server.Close()
+	server.Client().Transport.(*http.Transport).MaxIdleConnsPerHost = callers
+	request := func(*kvstore.DB, int) error {
+		response, err := server.Client().Get(server.URL)
+		if err != nil {
+			return err
+		}
+		return response.Body.Close()
+	}
+	runFromCallers(t, dbs, callers, calls, request) // The connections open.
+	if effort.Race {
+		return
+	}
+	// On a loaded machine, a node stops yielding for up to 10 s at a time. The runs must outlast several such pauses.
+	deadline := time.Now().Add(time.Minute)
+	writes := math.Inf(1)
+	for writes >= maxWrites && time.Now().Before(deadline) {
+		before, _ := counters(dbs)
+		runFromCallers(t, dbs, callers, calls, request)
+		after, _ := counters(dbs)
+		writes = min(writes, float64(after-before)/calls)
+	}
+	t.Logf("%.2f socket writes", writes)
+	assert.Less(t, writes, maxWrites, "socket writes")
 }
 
 // TestHintCost bounds the allocations of a put that leaves a hint.
