@@ -42,7 +42,7 @@ func run(ctx context.Context, name, dir, addr string, peers []string, secret []b
 	if _, err := db.Put(ctx, key, []byte("hello")); err != nil {
 		return err
 	}
-	item, err := db.Get(ctx, key, kvstore.Quorum) // the default; or pass One or All
+	item, err := db.Get(ctx, key)
 	if err != nil {
 		return err
 	}

@@ -12,9 +12,12 @@
 //	return work(held, l.Token())
 //
 // A lock is a key with a TTL, which its holder renews in the background. If the holder dies, the lock is free after
-// the TTL. If the holder cannot renew the lock, the channel Lost is closed before the key expires. Waiters queue in
-// separate keys and are served in order. AcquireWithNote stores a note with the lock, which others read with
-// Holder.
+// the TTL. If the holder cannot renew the lock, the channel Lost is closed before the key expires. AcquireWithNote
+// stores a note with the lock, which others read with Holder.
+//
+// Waiters are served in order, and queue in keys that start with the lock's name and ".lock-queue". A waiter that dies
+// delays the others by at most 5 s. If Options.MaxCalls refuses its calls, Acquire keeps waiting, and Try returns
+// kvstore.ErrOverloaded.
 //
 // No expiring lock can stop a holder that was paused for longer than the TTL and then continues its work. Where
 // that would do harm, send Token with each request, and have the receiver refuse a token below the highest that it

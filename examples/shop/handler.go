@@ -31,7 +31,10 @@ func (s *shop) handler() http.Handler {
 		return "ok", s.removeFromCart(r.Context(), user, r.PathValue("product"))
 	}))
 	mux.HandleFunc("PUT /names/{name}", s.requireLogin(func(r *http.Request, user string) (any, error) {
-		return "ok", s.claimName(r.Context(), user, r.PathValue("name"))
+		return "ok", s.setName(r.Context(), user, r.PathValue("name"))
+	}))
+	mux.HandleFunc("DELETE /names", s.requireLogin(func(r *http.Request, user string) (any, error) {
+		return "ok", s.setName(r.Context(), user, "")
 	}))
 	mux.HandleFunc("GET /feed", s.requireLogin(func(r *http.Request, user string) (any, error) {
 		return s.feed(r.Context(), user)
@@ -93,7 +96,7 @@ func writeResult(w http.ResponseWriter, result any, err error) {
 		// Encoding fails if the client has disconnected.
 		_ = json.NewEncoder(w).Encode(result)
 	case errors.Is(err, errTaken):
-		http.Error(w, err.Error(), http.StatusConflict)
+		http.Error(w, errTaken.Error(), http.StatusConflict)
 	case errors.Is(err, kvstore.ErrInvalid), errors.Is(err, kvstore.ErrKeyTooLarge), errors.Is(err, kvstore.ErrValueTooLarge):
 		http.Error(w, "that is too long", http.StatusBadRequest)
 	default:

@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// TestFlagsAfterARestart is shown in docs/using.md.
+// TestFlagsAfterARestart is the example that docs/using.md links to.
 func TestFlagsAfterARestart(t *testing.T) {
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		start := func() *shop {

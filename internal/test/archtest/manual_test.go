@@ -116,11 +116,12 @@ func TestTheIndexHasEveryPage(t *testing.T) {
 func TestRecipesAreTestedCode(t *testing.T) {
 	const shop = "examples/shop/shop.go"
 	page, code := texts(t, ".md")["docs/recipes.md"], texts(t, ".go")[shop]
+	shownTest := texts(t, ".go")["examples/shop/expiry_test.go"]
 	blocks := codeBlock.FindAllStringSubmatch(page, -1)
 	require.NotEmpty(t, blocks)
 	for _, block := range blocks {
 		for paragraph := range strings.SplitSeq(block[2], "\n\n") {
-			if !strings.Contains(code, paragraph) {
+			if !strings.Contains(code, paragraph) && !strings.Contains(shownTest, paragraph) {
 				t.Errorf("%s lacks this part of docs/recipes.md:\n%s", shop, paragraph)
 			}
 		}
@@ -130,12 +131,6 @@ func TestRecipesAreTestedCode(t *testing.T) {
 			t.Errorf("docs/recipes.md does not show %s", function)
 		}
 	}
-}
-
-func TestTheRestartExampleIsTestedCode(t *testing.T) {
-	shown := regexp.MustCompile(`(?ms)^func TestFlagsAfterARestart.*?^}`).FindString(texts(t, ".md")["docs/using.md"])
-	require.NotEmpty(t, shown)
-	require.Contains(t, texts(t, ".go")["examples/shop/restart_test.go"], shown)
 }
 
 // TestTroubleshootingQuotesRealMessages looks for the first column of the page's tables in the strings of the product.

@@ -17,7 +17,7 @@ import (
 	"example.com/kvstore/typed"
 )
 
-// These workloads make the calls of the recipes in docs/recipes.md, in the order of that page.
+// These workloads make the most frequent calls of the recipes in docs/recipes.md.
 
 var errLoggedOut = errors.New("the session has ended")
 
