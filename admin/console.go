@@ -68,12 +68,6 @@ func (h *handler) serveConsole(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(body) // fails only if the client has disconnected
 }
 
-// isSignInPrompt reports whether a refusal only tells a newly opened console to ask for a token. That is no event for
-// the audit log.
-func isSignInPrompt(r *http.Request, refusal *web.Problem) bool {
-	return refusal.Status == http.StatusUnauthorized && r.URL.Path == "/console/api/state" && r.Header.Get("Authorization") == ""
-}
-
 // redirectToConsole redirects /console to /console/. The location is relative, so it works under any path prefix.
 func (h *handler) redirectToConsole(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Location", "console/")

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { openPage } from "./harness.js";
-import { fitsEveryWidth, sees, stage } from "./stage.js";
+import { fitsEveryWidth, isGreyAndReadable, sees, stage } from "./stage.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -44,6 +44,7 @@ test("the journey of a key", { timeout: 240_000 }, async (t) => {
   ];
   for (const [key] of keys) tell("raw", key, key);
   tell("put", "", "nameless", "bin");
+  for (let i = 0; i < 60; i++) tell("put", `page-${i}`, "text", "pages");
   tell("map", "profile");
   tell("expiring", "lease", "1h");
   tell("expiring", "over", "1s");
@@ -72,7 +73,7 @@ test("the journey of a key", { timeout: 240_000 }, async (t) => {
     };
     for (const [key, shown] of keys) {
       await page.goto(`${url}#prefix=${key}`);
-      await sees(page, "#journey .summary", `1 key with the prefix ${shown} in the store`);
+      await sees(page, "#journey .summary", `1 key with the prefix ${shown}, unsorted`);
       await page.locator(".keys").getByRole("link", { name: shown, exact: true }).click();
       await page.locator(".copies").waitFor();
       assert.equal(await page.inputValue("#journey [name=key]"), shown);
@@ -121,11 +122,67 @@ test("the journey of a key", { timeout: 240_000 }, async (t) => {
     await isInView(page, ".keys tbody tr:first-child");
   });
 
+  await t.test("Next keys keeps the focus until the last page", async () => {
+    await page.goto(`${url}#group=pages&browse=`);
+    await sees(page, "#journey .summary", "25 of the keys in the group pages");
+    assert.ok(await page.isHidden("#journey .one-replica"), "two of three members are a quorum");
+    await page.focus("#journey .more a");
+    const second = await page.getAttribute("#journey .more a", "href");
+    await page.keyboard.press("Enter");
+    await page.locator(`#journey .more a:not([href="${second}"])`).waitFor();
+    assert.equal(await page.locator(":focus").innerText(), "Next keys");
+    await page.keyboard.press("Enter");
+    await sees(page, "#journey .summary", "10 of the keys");
+    assert.equal(await page.locator("#journey h2:focus").count(), 1);
+  });
+
+  await t.test("a result names its key, is dimmed while the next one loads, and is not replaced by a late one", async () => {
+    await page.goto(`${url}#key=last`);
+    await sees(page, ".copies .value", "written");
+    const release = Promise.withResolvers();
+    await page.route("**/api/key?key=profile", async (route) => {
+      await release.promise;
+      await route.continue();
+    });
+    const held = page.waitForRequest("**/api/key?key=profile");
+    await page.goto(`${url}#key=profile`);
+    await held;
+    await sees(page, "#journey .loading", "Loading profile…");
+    assert.equal(await page.innerText("#journey .subject"), "last");
+    await isGreyAndReadable(page, "#journey .result");
+
+    await page.goto(`${url}#group=bin&key=`);
+    await sees(page, "#journey .result:not([aria-busy]) .subject", "bin › (empty)");
+    // A poll would soon replace a wrong result, so every change is recorded.
+    const seen = await page.evaluateHandle(() => {
+      const texts = /** @type {string[]} */ ([]);
+      const result = /** @type {Element} */ (document.querySelector("#journey .result"));
+      new MutationObserver(() => texts.push(result.textContent)).observe(result, { subtree: true, childList: true, characterData: true });
+      return texts;
+    });
+    const late = page.waitForResponse("**/api/key?key=profile");
+    release.resolve(undefined);
+    await (await late).finished();
+    await page.waitForResponse(/api\/key\?group=bin/);
+    assert.doesNotMatch(String(await seen.jsonValue()), /profile|tags/);
+  });
+
   await t.test("without a quorum of answers, no replica is called up to date", async () => {
     await page.goto(`${url}#key=last`);
     await sees(page, ".copies [data-node=n1] .badge", "up to date");
     tell("stop", "n2");
     await sees(page, ".copies [data-node=n1] .badge", "cannot tell");
     await sees(page, "#journey .summary", "Without a quorum of answers, the console cannot tell");
+  });
+
+  await t.test("without a quorum, a list of keys is said to be from one replica", async () => {
+    assert.ok(await page.isHidden("#journey .one-replica"));
+    await page.goto(`${url}#prefix=last`);
+    await sees(page, "#journey .summary", "1 key with the prefix last, unsorted, each read from one replica");
+    await sees(page, "#journey .notice", /one replica.*without a quorum.*deleted keys and old values/);
+    await page.goto(`${url}#prefix=unknown`);
+    await sees(page, "#journey .result", /Found no keys with the prefix unknown.*one replica/);
+    assert.ok(await page.isVisible("#journey .one-replica"));
+    assert.doesNotMatch(await page.innerText("#journey"), /the store/);
   });
 });

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { openPage } from "./harness.js";
-import { noUsage, sees, stage } from "./stage.js";
+import { isGreyAndReadable, noUsage, sees, stage } from "./stage.js";
 
 /** @typedef {{ status?: number, json: object }} Answer */
 
@@ -49,13 +49,18 @@ test("partial, old and missing data", { timeout: 240_000 }, async (t) => {
     for (const panel of ["#hot", "#slow", "#usage"]) await sees(page, panel, /As of .*\d\d:\d\d:\d\d/);
   });
 
-  await t.test("a paused page shows its time and no green verdict", async () => {
+  await t.test("a paused page shows its time, grey panels and no green verdict", async () => {
     await page.click("#pause");
     await sees(page, "#verdict h1", /^Paused\. What you see is from .*\d\d:\d\d:\d\d/);
     assert.equal(await page.locator("#verdict .good").count(), 0);
     assert.doesNotMatch(await page.title(), /✓/);
+    for (const colorScheme of /** @type {const} */ (["dark", "light"])) {
+      await page.emulateMedia({ colorScheme });
+      await isGreyAndReadable(page, "#panels > .panel:visible");
+    }
     await page.click("#pause");
     await sees(page, "#verdict h1", "All is well");
+    assert.equal(await page.locator("#events").evaluate((panel) => getComputedStyle(panel).filter), "none");
   });
 
   await t.test("another member is recommended only if one may be serving", async () => {
@@ -66,9 +71,23 @@ test("partial, old and missing data", { timeout: 240_000 }, async (t) => {
     answers.state = { json: pair };
     await sees(page, "#members", "n2");
     answers.state = undefined;
-    await sees(page, "#verdict", "The cluster may be healthy: open the console of another member");
+    await sees(page, "#verdict", "when all 2 members answered. Try the console of another member");
     answers.state = { status: 502, json: { error: "unavailable", message: "no node is serving" } };
     await sees(page, "#verdict h1", "no node is serving");
     assert.doesNotMatch(await page.innerText("#verdict"), /may be healthy|another member/);
   });
+});
+
+test("after all members have stopped in turn, the page says what it last saw", { timeout: 240_000 }, async (t) => {
+  const { url, tell, stop } = await stage(t);
+  const page = await openPage(t, url);
+  await sees(page, "#verdict .figures", "3 of 3");
+  tell("stop", "n3");
+  await sees(page, "#verdict .figures", "2 of 3");
+  tell("stop", "n2");
+  await sees(page, "#verdict .figures", "1 of 3");
+  await sees(page, "#verdict", /quorum/);
+  await stop();
+  await sees(page, "#verdict", /n1 is not responding.*when 1 of 3 members answered, and n2 and n3 did not.*Last seen: .*quorum/);
+  assert.doesNotMatch(await page.innerText("#verdict"), /may be healthy|another member/);
 });

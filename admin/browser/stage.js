@@ -40,5 +40,32 @@ export async function fitsEveryWidth(page) {
   }
 }
 
+/**
+ * Checks that the matching elements are grey, and that their text has the contrast of 4.5 that WCAG asks for.
+ * @param {Page} page
+ * @param {string} selector
+ */
+export async function isGreyAndReadable(page, selector) {
+  const problems = await page.locator(selector).evaluateAll((elements) => {
+    /** @param {string} colour as in "rgb(1, 2, 3)" */
+    function luminanceInGrey(colour) {
+      const [red, green, blue] = (colour.match(/\d+/g) ?? []).map(Number);
+      const grey = (0.2126 * red + 0.7152 * green + 0.0722 * blue) / 255;
+      return ((grey + 0.055) / 1.055) ** 2.4;
+    }
+    if (elements.length === 0) return ["nothing matches"];
+    return elements.flatMap((element) => {
+      const { filter, opacity, backgroundColor } = getComputedStyle(element);
+      if (filter !== "grayscale(1)" || opacity !== "1") return [`${element.id} has the filter ${filter} and the opacity ${opacity}`];
+      const background = luminanceInGrey(backgroundColor) + 0.05;
+      return [...element.querySelectorAll("h2, h3, p, a, th, td, dt, dd, small, .badge")].filter((child) => {
+        const text = luminanceInGrey(getComputedStyle(child).color) + 0.05;
+        return Math.max(text / background, background / text) < 4.5;
+      }).map((child) => `${child.textContent} has too little contrast`);
+    });
+  });
+  assert.deepEqual(problems, []);
+}
+
 /** @type {import("../console/api.js").Usage} */
 export const noUsage = { exact: true, coverage: 1, total: { keys: 0, bytes: 0 }, other: { keys: 0, bytes: 0 }, prefixes: [], largest: [] };

@@ -1,8 +1,12 @@
 // The console's prompts for tokens.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { test } from "node:test";
-import { openPage } from "./harness.js";
+import { openPage, start } from "./harness.js";
 import { fitsEveryWidth, sees, stage } from "./stage.js";
 
 test("a wrong token for keys is refused, and a sign-in replaces an old one", { timeout: 240_000 }, async (t) => {
@@ -17,9 +21,10 @@ test("a wrong token for keys is refused, and a sign-in replaces an old one", { t
     await page.keyboard.press("Enter");
   };
 
+  await sees(page, "#verdict .remedy", "The node wants the token in admin.Options.Token.");
   await enter("#sign-in", "for-status");
   await page.click("#usage [name=unlock]");
-  await sees(page, ".unlock", /token of the HTTP gateway.*or of a grant/);
+  await sees(page, ".unlock", "Enter the token in admin.Options.Keys.");
   await enter(".unlock", "wrong");
   await sees(page, ".unlock [role=alert]", "does not accept that token");
   await fitsEveryWidth(page);
@@ -33,4 +38,36 @@ test("a wrong token for keys is refused, and a sign-in replaces an old one", { t
   await enter("#sign-in", "for-status");
   assert.equal((await request).headers().authorization, "Bearer for-status");
   await sees(page, "#usage", "needs a token");
+});
+
+test("the prompt names kvctl's flag, and a sign-in outlasts a restart", { timeout: 240_000 }, async (t) => {
+  const dir = mkdtempSync(join(tmpdir(), "sign-in-"));
+  /**
+   * @param {string} http
+   * @param {...string} flags
+   */
+  const serve = (http, ...flags) => start(t, process.env.KVCTL,
+    ["serve", "--dir", dir, "--listen", "127.0.0.1:0", "--http", http, "--redis", "off", "--admin-token", "for-admins", ...flags], /^http +(\S+)\n/m);
+  /** @param {Awaited<ReturnType<typeof serve>>} node */
+  const kill = async ({ child }) => {
+    child.kill("SIGKILL");
+    await once(child, "exit");
+  };
+  const first = await serve("127.0.0.1:0");
+  const addr = first.match[1];
+  const page = await openPage(t, `http://${addr}/console/`, { allow: /status of (401|503)|ERR_CONNECTION|ERR_EMPTY_RESPONSE/ });
+  await sees(page, "#verdict .remedy", "The node wants the token in --admin-token.");
+
+  await kill(first);
+  await page.fill("#sign-in [name=token]", "for-admins");
+  await page.keyboard.press("Enter");
+  await sees(page, "#verdict", /not responding.*This page keeps trying/);
+  const second = await serve(addr);
+  await page.locator("#members tbody tr").waitFor();
+  assert.ok(await page.isHidden("#sign-in"));
+
+  await kill(second);
+  await serve(addr, "--token", "for-clients");
+  t.after(() => rmSync(dir, { recursive: true }));
+  await sees(page, "#verdict", /does not accept that token.*The node wants the token in --token\./);
 });

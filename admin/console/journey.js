@@ -8,11 +8,17 @@ import { bytes, listed, plural, text, time } from "./format.js";
 import { notation, parameter, toParameter } from "./notation.js";
 import { markKey } from "./ring.js";
 
+/** @typedef {import("./dom.js").Child} Child */
+/** @typedef {{ sentence: Child | Child[], body?: Child[], place?: import("./api.js").Place, listing?: import("./api.js").Listing }} View */
+
 /** How many changes of a key are listed. */
 const keptChanges = 8;
 
 const form = /** @type {HTMLFormElement} */ (find("#journey .ask"));
 const unlock = /** @type {HTMLFormElement} */ (find("#journey .unlock"));
+const result = find("#journey .result");
+const oneReplica = find("#journey .one-replica");
+const more = find("#journey .more");
 const input = (/** @type {string} */ name) => /** @type {HTMLInputElement} */ (form.elements.namedItem(name));
 
 /** Whether the node allows showing values, or undefined before its first response. @type {boolean | undefined} */
@@ -26,89 +32,125 @@ let asked = 0;
 let waiting = false;
 /** Whether the last request failed with an error that may be temporary. */
 let failed = false;
+/** Whether some partitions had no quorum in the latest state. */
+let lacksQuorum = false;
+let showsListing = false;
 
 const query = () => location.hash.slice(1);
-const wanted = () => new URLSearchParams(query());
+/** @param {string} selection */
+const selectsKey = (selection) => parameter(selection, "key") !== null;
 
 /**
- * @param {import("./dom.js").Child | import("./dom.js").Child[]} sentence
- * @param {import("./api.js").Place} [place]
- * @param {...import("./dom.js").Child} body
+ * Renders the name of the key that a query selects, or nothing if it selects a listing.
+ * @param {string} selection
  */
-function draw(sentence, place, ...body) {
+function keyName(selection) {
+  const key = parameter(selection, "key");
+  const group = parameter(selection, "group");
+  if (key === null) return [];
+  return [group !== null && h("span", { class: "muted" }, text(group), " › "), text(key)];
+}
+
+/**
+ * Replaces the result.
+ * @param {string} selection the query that the result answers
+ * @param {View} view
+ */
+function draw(selection, { sentence, body = [], place, listing }) {
+  // The link to the next keys is never replaced, so it keeps the focus until the last page.
+  if (!listing?.next && more.contains(document.activeElement)) find("#journey h2").focus();
+  more.hidden = !listing?.next;
+  show(more, listing?.next && h("a", { href: `#${listing.next}` }, listing.unfinished ? "Continue searching" : "Next keys"));
+  showsListing = listing !== undefined;
+  oneReplica.hidden = !(showsListing && lacksQuorum);
+  show(find("#journey .subject"), keyName(selection));
   show(find("#journey .summary"), sentence);
   show(find("#journey .body"), body);
+  show(find("#journey .loading"));
+  result.removeAttribute("aria-busy");
   markKey(place);
 }
 
-/** @param {import("./api.js").Journey} journey */
-function drawJourney({ place, copies, time: now }) {
+/**
+ * @param {import("./api.js").Journey} journey
+ * @returns {View}
+ */
+function viewOfKey({ place, copies, time: now }) {
   if (!copies) {
     const why = refused || "This console shows no values; the program that serves it can allow that with admin.Options.Keys.";
-    draw(`The key belongs to ${listed(place.owners)}. ${why}`, place);
-    return;
+    return { sentence: `The key belongs to ${listed(place.owners)}. ${why}`, place };
   }
   const copy = newest(copies);
   if (copy && copy.item.version !== changes[0]?.copy.item.version) changes = [{ time: now, copy }, ...changes.slice(0, keptChanges - 1)];
   const note = h("p", { class: "note muted" }, "This view triggers no read repair. The vector clock lists each writer's latest write that the replica has seen.");
-  draw(summary(copies), place, cards(copies, now), note, changes.length > 1 && h("div", { class: "changes" },
+  const history = changes.length > 1 && h("div", { class: "changes" },
     h("h3", null, "Changes that this page has seen"),
     h("ol", null, changes.map(({ time: seen, copy: { item, state, modified } }) => h("li", null,
       h("time", { class: "muted" }, time(modified ?? seen)),
-      item.value === null ? h("span", { class: "muted" }, state === "tombstone" ? "deleted" : state) : h("span", null, valueOf(item)))))));
-}
-
-/** @param {import("./api.js").Listing} listing */
-function drawListing({ items, next, partial, unfinished }) {
-  const group = parameter(query(), "group");
-  const prefix = parameter(query(), "prefix");
-  const where = [
-    prefix ? [" with the prefix ", text(prefix)] : [],
-    group === null ? (partial ? " that your grant may read" : " in the store") : [" in the group ", text(group)],
-  ].flat();
-  const more = next && h("p", { class: "note" }, h("a", { href: `#${next}` }, unfinished ? "Continue searching" : "Next keys"));
-  if (items.length === 0) {
-    draw([wanted().has("after") ? "Found no more keys" : "Found no keys", ...where, unfinished ? " so far." : "."], undefined, more);
-    return;
-  }
-  draw([next || wanted().has("after") ? `${items.length} of the keys` : plural(items.length, "key"), ...where, ", unsorted. Choose one to follow it."], undefined,
-    h("div", { class: "scrolls" }, h("table", { class: "keys", "aria-label": "Keys" },
-      h("thead", null, h("tr", null, h("th", { scope: "col" }, "Key"), h("th", { scope: "col" }, "Value"), h("th", { scope: "col", class: "right" }, "Size"))),
-      h("tbody", null, items.map((item) => h("tr", null,
-        h("th", { scope: "row" }, h("a", { href: `#${item.query}` },
-          group === null && item.group !== undefined && h("span", { class: "muted" }, text(item.group), " › "), text(item.key ?? ""))),
-        h("td", { class: "left" }, valueOf(item)),
-        h("td", null, bytes(item.size))))))),
-    more);
+      item.value === null ? h("span", { class: "muted" }, state === "tombstone" ? "deleted" : state) : h("span", null, valueOf(item))))));
+  return { sentence: summary(copies), body: [cards(copies, now), note, history], place };
 }
 
 /**
- * Fetches the key or listing that the URL selects.
- * @returns {Promise<() => void>} a function that renders the response
+ * @param {string} selection
+ * @param {import("./api.js").Listing} listing
+ * @returns {View}
  */
-async function read() {
+function viewOfListing(selection, listing) {
+  const { items, next, partial, unfinished } = listing;
+  const group = parameter(selection, "group");
+  const prefix = parameter(selection, "prefix");
+  const isContinued = parameter(selection, "after") !== null;
+  const where = [
+    prefix ? [" with the prefix ", text(prefix)] : [],
+    group === null ? (partial ? " that your grant may read" : []) : [" in the group ", text(group)],
+  ].flat();
+  if (items.length === 0) {
+    const found = isContinued ? "Found no more keys" : "Found no keys";
+    return { sentence: [found, ...where, unfinished && " so far", ", reading one replica."], listing };
+  }
+  const amount = next || isContinued ? `${items.length} of the keys` : plural(items.length, "key");
+  const sentence = [amount, ...where, ", unsorted, each read from one replica. Choose one to follow it."];
+  const table = h("div", { class: "scrolls" }, h("table", { class: "keys", "aria-label": "Keys" },
+    h("thead", null, h("tr", null, h("th", { scope: "col" }, "Key"), h("th", { scope: "col" }, "Value"), h("th", { scope: "col", class: "right" }, "Size"))),
+    h("tbody", null, items.map((item) => h("tr", null,
+      h("th", { scope: "row" }, h("a", { href: `#${item.query}` },
+        group === null && item.group !== undefined && h("span", { class: "muted" }, text(item.group), " › "), text(item.key ?? ""))),
+      h("td", { class: "left" }, valueOf(item)),
+      h("td", null, bytes(item.size)))))));
+  return { sentence, body: [table], listing };
+}
+
+/**
+ * Fetches the key or listing that a query selects.
+ * @param {string} selection
+ * @returns {Promise<() => View>} a function that renders the response
+ */
+async function read(selection) {
   const allowed = showsKeys && !refused;
-  if (wanted().has("key")) {
-    const journey = await (allowed ? ask(`key?${query()}`, "keys") : ask(`place?${query()}`));
-    return () => drawJourney(journey);
+  if (selectsKey(selection)) {
+    const journey = await (allowed ? ask(`key?${selection}`, "keys") : ask(`place?${selection}`));
+    return () => viewOfKey(journey);
   }
-  if (query() && allowed) {
-    const listing = await ask(`keys?${query()}`, "keys");
-    return () => drawListing(listing);
+  if (selection && allowed) {
+    const listing = await ask(`keys?${selection}`, "keys");
+    return () => viewOfListing(selection, listing);
   }
-  return () => draw(refused, undefined, h("p", { class: "empty" }, showsKeys
+  const hint = h("p", { class: "empty" }, showsKeys
     ? "Type a key to see where it lives, what each owner holds, and which replicas are stale. Or browse a prefix, a group, or all keys."
-    : "Type a key to see its place on the ring, and its owners."));
+    : "Type a key to see its place on the ring, and its owners.");
+  return () => ({ sentence: refused, body: [hint] });
 }
 
 async function refresh() {
   if (showsKeys === undefined) return;
   const question = ++asked;
+  const selection = query();
   waiting = true;
   failed = false;
   try {
-    const drawAnswer = await read();
-    if (question === asked) drawAnswer();
+    const render = await read(selection);
+    if (question === asked) draw(selection, render());
   } catch (error) {
     if (!(error instanceof Refusal)) throw error;
     if (question !== asked) return;
@@ -118,11 +160,19 @@ async function refresh() {
       await refresh();
     } else {
       failed = error.status === 0 || error.status >= 500;
-      draw(`That cannot be shown: ${error.message}.`);
+      draw(selection, { sentence: `That cannot be shown: ${error.message}.` });
     }
   } finally {
     if (question === asked) waiting = false;
   }
+}
+
+/** Dims the result until the user's request is answered. A poll calls refresh instead, so the result does not flicker. */
+async function load() {
+  if (showsKeys === undefined) return;
+  result.setAttribute("aria-busy", "true");
+  show(find("#journey .loading"), "Loading ", selectsKey(query()) ? keyName(query()) : "keys", "…");
+  await refresh();
 }
 
 /**
@@ -147,15 +197,17 @@ async function follow() {
   input("group").value = fieldText(parameter(query(), "group"));
   // The focused link is about to be removed, so move the focus to the heading.
   if (find("#journey .body").contains(document.activeElement)) find("#journey h2").focus();
-  await refresh();
-  if (query()) reveal();
+  const selection = query();
+  await load();
+  // The page must not scroll for a key that the user has already left.
+  if (selection && selection === query()) reveal();
 }
 
 /** @param {Record<string, string>} fields in the notation that the user types */
 function go(fields) {
   const group = input("group").value;
   const next = Object.entries(group ? { ...fields, group } : fields).map(([name, typed]) => `${name}=${toParameter(typed)}`).join("&");
-  if (next === query()) void refresh();
+  if (next === query()) void load();
   else location.hash = next;
 }
 
@@ -168,8 +220,12 @@ export function showJourney(state) {
   const first = showsKeys === undefined;
   showsKeys = state.showsKeys;
   input("browse").hidden = !showsKeys;
+  show(find("#journey .prompt"), state.keysPrompt);
+  lacksQuorum = state.status.NoQuorum > 0;
+  // A listing can arrive before the state that reports the loss of the quorum. Its warning stays until it is replaced.
+  if (showsListing && lacksQuorum) oneReplica.hidden = false;
   if (first) void follow();
-  else if ((wanted().has("key") || failed) && !waiting) void refresh();
+  else if ((selectsKey(query()) || failed) && !waiting) void refresh();
 }
 
 /** Brings the panel into view, for a link in another panel. */
@@ -221,6 +277,6 @@ unlock.addEventListener("submit", async (event) => {
   unlock.hidden = true;
   refused = "";
   find("#journey h2").focus();
-  void refresh();
+  void load();
 });
 addEventListener("hashchange", follow);

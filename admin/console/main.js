@@ -6,7 +6,7 @@ import { ask, membersOf, Refusal, setToken, tokenFor } from "./api.js";
 import { showCalls } from "./calls.js";
 import { find, h, show } from "./dom.js";
 import { showEvents, showMetrics } from "./events.js";
-import { time } from "./format.js";
+import { listed, time } from "./format.js";
 import { showJourney } from "./journey.js";
 import { showMembers } from "./members.js";
 import { Past } from "./past.js";
@@ -21,6 +21,8 @@ import { showFigures, showFindings } from "./verdict.js";
  * The argument passed to the default export of the extension module (admin.Options.ConsoleModule).
  * @typedef {{ panel: HTMLElement, h: typeof h, onState: (listener: (state: State) => void) => void }} Extension
  */
+
+const maxNamedMembers = 4;
 
 const signIn = /** @type {HTMLFormElement} */ (find("#sign-in"));
 const pause = find("#pause");
@@ -71,27 +73,48 @@ async function extend(path) {
   if (latest) for (const listener of listeners) listener(latest);
 }
 
-/** @param {Refusal} refusal */
+/** @param {string} message names the token that the node wants */
+function showSignIn(message) {
+  document.body.classList.add("outdated");
+  find("#panels").hidden = pause.hidden = true;
+  signIn.hidden = false;
+  const says = tokenFor("status") ? "The node does not accept that token." : "This console needs a token.";
+  const remedy = message.replace(/^./, (first) => first.toUpperCase()).replace(/\.?$/, ".");
+  showFindings([{ tone: "warn", says, remedy }]);
+  find("#sign-in input").focus();
+}
+
+/**
+ * Says which members answered, as the end of a sentence.
+ * @param {import("./api.js").MemberStatus[]} members
+ */
+function whoAnswered(members) {
+  const silent = members.filter((m) => m.Silent).map((m) => m.ID);
+  if (members.length < 2) return "";
+  if (silent.length === 0) return `, when all ${members.length} members answered`;
+  const names = silent.length <= maxNamedMembers ? `, and ${listed(silent)} did not` : "";
+  return `, when ${members.length - silent.length} of ${members.length} members answered${names}`;
+}
+
+/**
+ * Reports that the node's state is unavailable, and what the page last saw.
+ * @param {Refusal} refusal
+ */
 function showRefusal({ status, message }) {
   document.body.classList.add("outdated");
-  if (status === 401) {
-    find("#panels").hidden = pause.hidden = true;
-    signIn.hidden = false;
-    showFindings([tokenFor("status")
-      ? { tone: "warn", says: "The node does not accept that token.", remedy: "Enter the token for /status." }
-      : { tone: "warn", says: "This console needs a token.", remedy: "Enter the token for /status." }]);
-    find("#sign-in input").focus();
+  const says = status === 0 ? `${latest?.status.NodeID ?? "The node"} is not responding.` : `The node cannot report its status: ${message}.`;
+  if (!latest || !signIn.hidden) {
+    showFindings([{ tone: "bad", says, remedy: "This page keeps trying." }]);
     return;
   }
-  // A proxy answers 502 if it reaches no node, and the only member has no others to turn to.
-  const mayHaveOthers = status !== 502 && (latest?.members.length ?? 0) > 1;
-  const advice = mayHaveOthers ? "The cluster may be healthy: open the console of another member. " : "";
-  const since = latest ? ` What you see below is from ${time(latest.time)}.` : "";
-  showFindings([{
-    tone: "bad",
-    says: status === 0 ? `${latest?.status.NodeID ?? "The node"} is not responding.` : `The node cannot report its status: ${message}.`,
-    remedy: `${advice}This page keeps trying.${since}`,
-  }], latest?.status.Cluster);
+  const members = latest.status.Members ?? [];
+  // A proxy answers 502 if it reaches no node.
+  const mayHaveOthers = status !== 502 && members.some((m) => !m.Self && !m.Silent);
+  const advice = mayHaveOthers ? " Try the console of another member." : "";
+  const remedy = `This page keeps trying. What you see below is from ${time(latest.time)}${whoAnswered(members)}.${advice}`;
+  // The remedies are left out, because they assume that this node runs.
+  const problems = latest.verdict.filter((f) => f.tone !== "good").map((f) => ({ tone: f.tone, says: `Last seen: ${f.says}`, remedy: "" }));
+  showFindings([{ tone: "bad", says, remedy }, ...problems], latest.status.Cluster);
 }
 
 /**
@@ -99,6 +122,7 @@ function showRefusal({ status, message }) {
  * @param {State} state
  */
 function showPaused(state) {
+  document.body.classList.add("outdated");
   showFindings([
     { tone: "paused", says: `Paused. What you see is from ${time(state.time)}.`, remedy: "Resume to see how the cluster is now." },
     ...state.verdict.filter((f) => f.tone !== "good"),
@@ -117,17 +141,24 @@ async function refresh() {
   clearTimeout(timer);
   if (asking || paused || document.hidden) return;
   asking = true;
+  const token = tokenFor("status");
+  let needsToken = false;
   try {
     await showState(await ask("state"));
     void measure();
   } catch (error) {
     if (!(error instanceof Refusal)) throw error;
-    if (!paused) showRefusal(error);
+    // The user may have paused, or entered another token, while the request was on its way.
+    if (paused || token !== tokenFor("status")) return;
+    needsToken = error.status === 401;
+    if (needsToken) showSignIn(error.message);
+    else showRefusal(error);
   } finally {
     asking = false;
     // Poll sooner the second time, because rates and loads appear only with the second state.
     const pace = (latest?.pace ?? 2000) * (past.samples.length === 1 ? 0.6 : 1);
-    if (signIn.hidden) timer = window.setTimeout(refresh, pace);
+    // Repeating a rejected token would only fill the audit log.
+    if (!needsToken) timer = window.setTimeout(refresh, pace);
   }
 }
 

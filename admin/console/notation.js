@@ -4,8 +4,12 @@
 
 /** @typedef {import("./api.js").Bytes} Bytes */
 
-/** Matches the literals of this notation, which are either empty or contain an escape. */
+/** Matches the literals that are either empty or contain an escape. */
 const literal = /^"(.*\\.*)?"$/s;
+/** Matches the spaces that a reader would overlook or miscount. */
+const unclearSpaces = /^ | $| {2}/;
+/** Matches the characters that a reader would take for an ordinary space, or for none. */
+const unusualSpace = /(?! )[\p{Zs}\u2060]/gu;
 /** Matches the characters that are invisible or change the direction of the text. */
 const invisible = /[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu;
 const escapeSequence = /(\\(?:[abfnrtv"\\]|x\p{AHex}{2}|u\p{AHex}{4}|U00(?:0\p{AHex}|10)\p{AHex}{4}))/u;
@@ -26,16 +30,31 @@ const escapeByte = (c) => `\\${lettersByCharacter.get(c) ?? `x${hex(c.charCodeAt
 /** @param {string} c */
 const escapeCharacter = (c) => (c < "\x80" ? escapeByte(c) : `\\u${hex(c.charCodeAt(0), 4)}`);
 
+/** @param {string} text */
+const quote = (text) => `"${text.replace(/["\\]/g, escapeByte).replace(invisible, escapeCharacter)}"`;
+
+/**
+ * Reports whether a text is the quoted form of a name.
+ * @param {string} text
+ */
+function isQuotedName(text) {
+  const inner = /^"(.*)"$/s.exec(text)?.[1];
+  return inner !== undefined && (literal.test(text) || unclearSpaces.test(inner));
+}
+
 /**
  * Returns the notation for a key or value.
  * @param {Bytes} value
- * @param {boolean} [multiline] lets line breaks and tabs count as plain text
+ * @param {boolean} [multiline] lets line breaks, tabs and all spaces count as plain text, as in an indented value
  */
 export function notation(value, multiline) {
   if (typeof value !== "string") return `"${atob(value.base64).replace(/[^ -~]|["\\]/g, escapeByte)}"`;
   const checked = multiline ? value.replace(/\r?\n|\t/g, "") : value;
   const isPlain = value !== "" && checked.search(invisible) < 0 && !literal.test(checked);
-  return isPlain ? value : `"${value.replace(/["\\]/g, escapeByte).replace(invisible, escapeCharacter)}"`;
+  if (multiline) return isPlain ? value : quote(value);
+  const hasClearSpaces = !unclearSpaces.test(value) && value.search(unusualSpace) < 0;
+  if (isPlain && hasClearSpaces && !isQuotedName(value)) return value;
+  return quote(value).replace(unusualSpace, escapeCharacter);
 }
 
 /** @param {string} text */
@@ -54,7 +73,7 @@ function encodeEscape(sequence) {
  * @param {string} typed
  */
 export function toParameter(typed) {
-  if (!literal.test(typed)) return encodeText(typed);
+  if (!isQuotedName(typed)) return encodeText(typed);
   // The pattern captures the escapes, so split returns them at the odd positions.
   const parts = typed.slice(1, -1).split(escapeSequence);
   return parts.map((part, i) => (i % 2 === 1 ? encodeEscape(part) : encodeText(part))).join("");

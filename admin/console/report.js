@@ -132,9 +132,7 @@ export function nameOf({ kind, group = "", key = "", truncated, query }) {
     (kind !== "prefix" || key !== "") && text(kind === "group" ? group : key),
     truncated && "…",
   ];
-  const element = query ? h("a", { class: "name", href: `#${query}` }, parts) : h("span", { class: "name" }, parts);
-  element.title = text(kind === "group" ? group : key).textContent;
-  return element;
+  return query ? h("a", { class: "name", href: `#${query}` }, parts) : h("span", { class: "name" }, parts);
 }
 
 /**
