@@ -125,7 +125,6 @@ test("the journey of a key", { timeout: 240_000 }, async (t) => {
   await t.test("Next keys keeps the focus until the last page", async () => {
     await page.goto(`${url}#group=pages&browse=`);
     await sees(page, "#journey .summary", "25 of the keys in the group pages");
-    assert.ok(await page.isHidden("#journey .one-replica"), "two of three members are a quorum");
     await page.focus("#journey .more a");
     const second = await page.getAttribute("#journey .more a", "href");
     await page.keyboard.press("Enter");

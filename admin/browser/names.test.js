@@ -58,6 +58,7 @@ test("names", { timeout: 240_000 }, async (t) => {
   await t.test("names that differ only in spaces are quoted, and can be typed", async () => {
     await page.goto(`${url}#group=spaced&browse=`);
     await sees(page, "#journey .summary", `${spaced.length} keys`);
+    assert.ok(await page.isHidden("#journey .one-replica"), "a node with a quorum gives no warning");
     const shown = await page.locator(".keys a").allInnerTexts();
     assert.deepEqual(shown.sort(), spaced.map(([, name]) => name).sort());
     assert.equal(await page.locator(".keys b").count(), 0);
