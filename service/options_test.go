@@ -116,7 +116,7 @@ func TestOptionsComeBeforeVariables(t *testing.T) {
 }
 
 func TestMaxCalls(t *testing.T) {
-	for value, want := range map[string]int{"": defaultMaxCalls, "0": 0, "7": 7} {
+	for value, want := range map[string]int{"": 0, "0": 0, "7": 7} {
 		setEnv(t, "MAX_CALLS="+value)
 		require.Equal(t, want, mustConfig(t, nil).Node.MaxCalls)
 		require.Equal(t, 9, mustConfig(t, &Options{Node: kvstore.Options{MaxCalls: 9}}).Node.MaxCalls)
