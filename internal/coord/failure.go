@@ -186,6 +186,12 @@ func QuorumFailureCause(ctx context.Context, v replica.Verdict) error {
 	return errs.Timeout
 }
 
+// countsAsFailure reports whether the metrics count err as a failure. They do not if the caller gave up: it canceled
+// the call, or began it with a context that had already ended. A deadline that passes during the call does count.
+func countsAsFailure(err error, beganTooLate bool) bool {
+	return err != nil && !beganTooLate && !errors.Is(err, context.Canceled)
+}
+
 // withOpName relabels the QuorumFailure of an internal read or write with the name of the enclosing call.
 func withOpName(op string, err error) error {
 	if f, ok := err.(*QuorumFailure); ok {

@@ -117,3 +117,14 @@ func TestRedisCommandBeyondMaxCallsIsNoFailedCall(t *testing.T) {
 	require.Zero(t, rec.config.Coord.Counts.FailedWrites.Load())
 	require.Empty(t, rec.SlowLog.Recent(time.Now(), nil))
 }
+
+func TestRedisCommandThatExpiredInItsQueueIsAFailedCall(t *testing.T) {
+	rec := newTestRecorder()
+	expired, cancel := context.WithTimeout(t.Context(), -time.Second)
+	defer cancel()
+	batch := rec.ShareCall(expired)
+	s := rec.Start(Update, coord.Quorum)
+	s.RecordSingleKeyCall(batch, "key", errs.Timeout)
+	batch.RecordCommand("key", true, 0, errs.Timeout)
+	require.EqualValues(t, 1, rec.config.Coord.Counts.FailedWrites.Load())
+}
