@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"os"
 	"strings"
@@ -27,7 +26,6 @@ func run(ctx context.Context, name, dir, addr string, peers []string, secret []b
 		Seeds:      peers,      // the addresses of all three instances
 		Expect:     len(peers), // a new cluster forms once all have started
 		ClusterKey: secret,     // at least 16 bytes, the same in every instance
-		Logger:     slog.Default(),
 	})
 	if err != nil {
 		return err

@@ -194,7 +194,7 @@ type Options struct {
 	// Spares is the number of additional nodes that stay down until Restart starts them, and then join the cluster.
 	// Their indexes start at Nodes. If Spares is set, a spare or restarted node uses all nodes as its seeds.
 	Spares int
-	// Configure changes a node's options before each of its starts.
+	// Configure changes a node's options before each of its starts. A node logs nothing unless it gets a Logger.
 	Configure func(i int, o *kvstore.Options)
 	// Loss and Duplicate are the probabilities that a message is dropped or duplicated.
 	Loss, Duplicate float64

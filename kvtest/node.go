@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 	"testing/synctest"
 	"time"
@@ -148,6 +149,10 @@ func (c *Cluster) Restart(i int) {
 	}
 	if c.o.Configure != nil {
 		c.o.Configure(i, o)
+	}
+	if o.Logger == nil {
+		// The warnings about injected faults would bury the test's own output.
+		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	if o.Clock != nil {
 		o.Clock = c.trackClockError(o.Clock)
