@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -19,6 +20,9 @@ import (
 
 // Open returns the bucket for a URL such as s3://BUCKET/PREFIX?endpoint=https://HOST:PORT&region=REGION. It sends
 // no request, and all its errors match kvstore.ErrInvalid.
+//
+// The parameter sse requests server-side encryption for every upload, as a bucket's policy may demand. Its values are
+// AES256, aws:kms and aws:kms:dsse. With the last two, sse_kms_key_id may name the key by its ID, alias or ARN.
 //
 // Like the AWS tools, Open takes the credentials and any settings that the URL omits from the AWS_* environment
 // variables, and from the profile $AWS_PROFILE in ~/.aws/credentials and ~/.aws/config. docs/backup.md lists the
@@ -41,10 +45,15 @@ func Open(address string) (*Bucket, error) {
 		return nil, invalidf("the parameters of the bucket: %v", err)
 	}
 	for name := range query {
-		if (name != "endpoint" && name != "region") || query.Get(name) == "" {
+		if !slices.Contains([]string{"endpoint", "region", "sse", "sse_kms_key_id"}, name) || query.Get(name) == "" {
 			// Ignoring a misspelled or empty endpoint parameter would send the data to Amazon.
-			return nil, invalidf("the parameter %q of the bucket is empty or unknown; there are endpoint and region", name)
+			return nil, invalidf("the parameter %q of the bucket is empty or unknown; "+
+				"there are endpoint, region, sse and sse_kms_key_id", name)
 		}
+	}
+	sse, err := parseEncryption(query)
+	if err != nil {
+		return nil, err
 	}
 	settings, settingsErr := loadSettings()
 	forS3, forAll := configuredEndpoints(settings, "S3")
@@ -80,6 +89,7 @@ func Open(address string) (*Bucket, error) {
 	client.SetS3EnableDualstack(strings.Contains(endpoint.Host, ".dualstack.") || os.Getenv("AWS_USE_DUALSTACK_ENDPOINT") == "true")
 	b := New(client, u.Host, u.Path)
 	b.creds = creds
+	b.sse = sse
 	if settingsErr != nil {
 		b.settingsProblem = withoutSecrets(settingsErr)
 		slog.Warn("s3: some AWS settings are ignored", "endpoint", endpoint.String(), "error", b.settingsProblem)
