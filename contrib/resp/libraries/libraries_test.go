@@ -27,6 +27,7 @@ func TestLibraries(t *testing.T) {
 	t.Run("redislock", func(t *testing.T) { useRedislock(t, members) })
 	t.Run("redis_rate", func(t *testing.T) { useRedisRate(t, members) })
 	t.Run("scs", func(t *testing.T) { useSessions(t, members) })
+	t.Run("rueidis", func(t *testing.T) { useRueidis(t, members) })
 	t.Run("npm", func(t *testing.T) { run(t, members, "node", "--test-reporter=spec", "libraries.test.js") })
 	t.Run("Debian's Python", func(t *testing.T) { run(t, members, "/usr/bin/python3", "libraries_test.py", "-v") })
 	t.Run("a lock outlives its server", func(t *testing.T) { killServerOfLock(t, members) })
