@@ -136,15 +136,13 @@ func TestTutorialWithAMirror(t *testing.T) {
 
 // withMirror returns the tutorial with the changes that docs/using.md makes to its main.go.
 func withMirror(t *testing.T, tutorial string) string {
-	edits := regexp.MustCompile("(?s)Replace the route `/`.*?```go\n(.*?)```.*?just before `<-ctx.Done\\(\\)`:\n\n```go\n(.*?)```").
-		FindStringSubmatch(readPage(t, "using.md"))
-	require.NotNil(t, edits)
+	body := regexp.MustCompile("(?s)replace that function's body:\n\n```go\n(.*?)```").FindStringSubmatch(readPage(t, "using.md"))
+	require.NotNil(t, body)
 	program := regexp.MustCompile("(?s)`main.go`:\n\n```go\n(.*?)```").FindStringSubmatch(tutorial)
 	require.NotNil(t, program)
 
-	code := regexp.MustCompile(`(?s)mux.Handle\("/", .*?}\)\)\n`).ReplaceAllLiteralString(program[1], edits[1])
-	code = strings.Replace(code, "<-ctx.Done()", edits[2]+"<-ctx.Done()", 1)
-	code = strings.Replace(code, "import (", `import ("fmt"; "sync/atomic"; "example.com/kvstore/typed"`, 1)
+	code := strings.Replace(program[1], "return notes(s.DB), nil\n", body[1], 1)
+	code = strings.Replace(code, "import (", `import ("fmt"; "example.com/kvstore"; "example.com/kvstore/typed"`, 1)
 	formatted, err := format.Source([]byte(code))
 	require.NoError(t, err)
 	return strings.Replace(tutorial, program[1], string(formatted), 1)
@@ -215,21 +213,22 @@ func withWritesDuringRehearsal(t *testing.T, steps []step, httpPorts int) []step
 	return slices.Concat(steps[:i], []step{before, steps[i], steps[i+1], after, steps[check]}, steps[i+2:])
 }
 
-// productionSteps are those of the page's first step, with its line put into main.go, and a start that only restores
+// productionSteps are those of the page's first step, with its options put into main.go, and a start that only restores
 // from S3. The other steps need Kubernetes.
 func productionSteps(t *testing.T, page string) []step {
 	section, _, found := strings.Cut(page, "\n### 2.")
 	require.True(t, found)
-	edit := regexp.MustCompile("(?s)before the call of `FromEnv`:\n\n```go\n(.*?)```").FindStringSubmatch(section)
-	require.NotNil(t, edit)
-	insert := fmt.Sprintf("cat >lines <<'END'\n%sEND\nsed -i '/options := /r lines' main.go\n", edit[1])
+	options := regexp.MustCompile("```go\n(.*)\n```").FindStringSubmatch(section)
+	require.NotNil(t, options)
+	insert := fmt.Sprintf(`sed -i -e 's|(), nil,|(), %s,|' -e '/^import (/a "example.com/kvstore/contrib/s3"' main.go`+"\n",
+		strings.ReplaceAll(options[1], "&", `\&`))
 	bucket := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, "<Error><Code>AccessDenied</Code><Message>the source was asked</Message></Error>", http.StatusForbidden)
 	}))
 	t.Cleanup(bucket.Close)
 	rehearse := step{
 		commands: "env -i HOME=$PWD KVSTORE_DIR=rehearsal AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret " +
-			"KVSTORE_RESTORE_FROM='s3://bucket/notes?endpoint=" + bucket.URL + "' ./notes -http 127.0.0.1:0 2>&1 || true\n",
+			"KVSTORE_RESTORE_FROM='s3://bucket/notes?endpoint=" + bucket.URL + "' KVSTORE_HTTP=127.0.0.1:0 ./notes 2>&1 || true\n",
 		output: "...the source was asked...",
 	}
 	return slices.Concat([]step{{commands: insert}}, stepsOf(t, section), []step{rehearse})

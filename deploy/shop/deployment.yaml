@@ -32,11 +32,17 @@ spec:
       containers:
         - name: shop
           image: your-registry/shop:1
-          args: ["-http=:8080", -drain=3s]
           env:
             - name: KVSTORE_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: KVSTORE_HTTP, value: ":8080"}
+            # Requests still arrive for a moment after SIGTERM.
+            - {name: KVSTORE_DRAIN, value: 3s}
             - {name: KVSTORE_DIR, value: /data}
+            # Three pods store the data. Any others only forward calls.
+            - {name: KVSTORE_OWNERS, value: "3"}
+            # An emptyDir ends with its pod, so an owner must hand its data over.
+            - {name: KVSTORE_PERSISTENT, value: "false"}
             - {name: KVSTORE_LISTEN, value: ":7470"}
             - {name: KVSTORE_ADVERTISE, value: auto}
             - {name: KVSTORE_SEEDS, value: "dns://shop-nodes:7470"}

@@ -4,7 +4,7 @@ rule_files: [alerts.yml]
 scrape_configs:
   - job_name: shop
     scrape_interval: 15s
-    # This file has the token of a grant that sees no key: see docs/deploying.md. The admin token works too.
+    # This file has the token of KVSTORE_METRICS_TOKEN_FILE: see docs/deploying.md. The admin token works too.
     authorization: {credentials_file: shop/token}
     kubernetes_sd_configs:
       - role: pod

@@ -18,8 +18,8 @@ spec:
   containers:
     - name: shop
       image: your-registry/shop:1
-      args: ["-http=:8080"]
       env:
+        - {name: KVSTORE_HTTP, value: ":8080"}
         - {name: KVSTORE_DIR, value: /data}
         - {name: KVSTORE_RESTORE_FROM, value: "s3://your-bucket/shop?region=eu-west-1"}
         - {name: KVSTORE_ARCHIVE_KEY_FILE, value: /etc/shop/archive-key}

@@ -13,7 +13,7 @@ spec:
     metadata:
       labels: {app: shop}
     spec:
-      # For another period than 30 s, also set KVSTORE_STOP_WITHIN, and the timeout of Shutdown in the program.
+      # For another period than 30 s, set KVSTORE_STOP_WITHIN too.
       terminationGracePeriodSeconds: 30
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -32,11 +32,15 @@ spec:
       containers:
         - name: shop
           image: your-registry/shop:1
-          args: ["-http=:8080", -drain=3s]
           env:
             - name: KVSTORE_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: KVSTORE_HTTP, value: ":8080"}
+            # Requests still arrive for a moment after SIGTERM.
+            - {name: KVSTORE_DRAIN, value: 3s}
             - {name: KVSTORE_DIR, value: /data}
+            # Three pods store the data. Any others only forward calls.
+            - {name: KVSTORE_OWNERS, value: "3"}
             - {name: KVSTORE_PERSISTENT, value: "true"}
             - {name: KVSTORE_LISTEN, value: ":7470"}
             - {name: KVSTORE_ADVERTISE, value: auto}

@@ -25,8 +25,12 @@ type load struct {
 	t      *testing.T
 	client *http.Client
 	token  string
+	// statusToken is the token for /status.
+	statusToken string
 	// targets returns the addresses that a write tries in turn. The test fails if none accepts the write.
 	targets func() []string
+	// strict makes even a request to retry fail the test.
+	strict  bool
 	written atomic.Int64
 	pause   func()
 }
@@ -38,8 +42,14 @@ func newLoad(t *testing.T, secrets, name string, targets func() []string) *load 
 	require.True(t, authorities.AppendCertsFromPEM([]byte(read(t, secrets, "ca.crt"))))
 	// Each request has a connection of its own, so that it goes where the platform sends new ones.
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: authorities, ServerName: name}, DisableKeepAlives: true}
+	token := strings.TrimSpace(read(t, secrets, "token"))
 	return &load{t: t, client: &http.Client{Transport: transport, Timeout: 30 * time.Second},
-		token: strings.TrimSpace(read(t, secrets, "token")), targets: targets, pause: func() {}}
+		token: token, statusToken: token, targets: targets, pause: func() {}}
+}
+
+// useAdminToken is for programs of package service, which show their status only to the admin token.
+func (l *load) useAdminToken(secrets string) {
+	l.statusToken = strings.TrimSpace(read(l.t, secrets, "admin-token"))
 }
 
 func (l *load) request(method, addr, path, body string) (string, error) {
@@ -73,7 +83,7 @@ func (l *load) resumeFor(d time.Duration) {
 	var writer sync.WaitGroup
 	writer.Go(func() {
 		for tick := time.Tick(50 * time.Millisecond); ctx.Err() == nil; <-tick {
-			if err := l.put(); err != nil && !l.mayRepeat(err) {
+			if err := l.put(); err != nil && (l.strict || !l.mayRepeat(err)) {
 				l.t.Errorf("at %s no node took a write: %v", time.Now().Format(time.TimeOnly), err)
 				return
 			}
@@ -126,7 +136,8 @@ func (l *load) check(members int) {
 }
 
 func (l *load) whole(addr string, members int) error {
-	text, err := l.request("GET", addr, "/status", "")
+	operator := &load{client: l.client, token: l.statusToken}
+	text, err := operator.request("GET", addr, "/status", "")
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
@@ -27,6 +28,8 @@ type machine struct {
 	unit       map[string]string
 	service    func(line string) *exec.Cmd
 	node       *process
+	// beforeStop, if set, is called before the unit stops.
+	beforeStop func()
 }
 
 const machinePath = "PATH=/run/stand-ins:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -47,10 +50,17 @@ exec curl -sS --fail-with-body --unix-socket /run/systemd.sock -G --data-urlenco
 `
 )
 
-// TestMachines runs all commands that docs/deploying.md has for systemd, in one shell.
-func TestMachines(t *testing.T) {
-	t.Parallel()
-	need(t, "curl", "promtool")
+// A site has the three machines of the systemd guide, and the clone in which their operator types its commands.
+type site struct {
+	t           *testing.T
+	page, clone string
+	network     *network
+	machines    map[string]*machine
+	env         []string
+}
+
+// newSite also builds kvctl and the guide's program.
+func newSite(t *testing.T) *site {
 	_, page, found := strings.Cut(read(t, repository, "docs/deploying.md"), "\n## On machines with systemd\n")
 	require.True(t, found)
 	page, _, _ = strings.Cut(page, "\n## ")
@@ -66,20 +76,31 @@ func TestMachines(t *testing.T) {
 	write(t, clone+"/stand-ins/ssh", ssh, 0o755)
 	write(t, clone+"/stand-ins/scp", scp, 0o755)
 
-	// Each block runs in a shell of its own, with the variables and functions of those before it.
 	places := strings.Split(must(t, "go", "env", "GOCACHE", "GOMODCACHE", "GOENV"), "\n") // which would move with HOME
 	write(t, clone+"/state", "", 0o644)
-	follow := func(block string) string {
-		t.Log(time.Now().Format(time.TimeOnly), block[:strings.Index(block, "\n")])
-		// A loop must not end early, nor a command before && fail unseen.
-		block = strings.NewReplacer(" || break", "", " &&\n\t\tssh", "\nssh", " &&\n\t\tkvctl", "\nkvctl").Replace(block)
-		cmd := exec.Command("unshare", "--mount", "bash", "-ec", "mount --bind "+n.hosts+" /etc/hosts; . ./state; set -a\n"+block+"{ export -p; declare -f; } >state")
-		cmd.Dir, cmd.Env = clone, append(os.Environ(), "PATH="+clone+"/stand-ins:"+os.Getenv("PATH"), "MACHINES="+machines, "HOME="+clone,
-			"GOCACHE="+places[0], "GOMODCACHE="+places[1], "GOENV="+places[2])
-		return succeed(t, cmd, compiling)
-	}
+	env := append(os.Environ(), "PATH="+clone+"/stand-ins:"+os.Getenv("PATH"), "MACHINES="+machines, "HOME="+clone,
+		"GOCACHE="+places[0], "GOMODCACHE="+places[1], "GOENV="+places[2])
+	return &site{t: t, page: page, clone: clone, network: n, machines: all, env: env}
+}
+
+// follow runs a block in a shell of its own, with the variables and functions of those before it.
+func (s *site) follow(block string) string {
+	s.t.Log(time.Now().Format(time.TimeOnly), block[:strings.Index(block, "\n")])
+	// A loop must not end early, nor a command before && fail unseen.
+	block = strings.NewReplacer(" || break", "", " &&\n\t\tssh", "\nssh", " &&\n\t\tkvctl", "\nkvctl", " &&\n\t\tsed", "\nsed").Replace(block)
+	cmd := exec.Command("unshare", "--mount", "bash", "-ec", "mount --bind "+s.network.hosts+" /etc/hosts; . ./state; set -a\n"+block+"{ export -p; declare -f; } >state")
+	cmd.Dir, cmd.Env = s.clone, s.env
+	return succeed(s.t, cmd, compiling)
+}
+
+// TestMachines runs all commands that docs/deploying.md has for systemd, in one shell.
+func TestMachines(t *testing.T) {
+	t.Parallel()
+	need(t, "curl", "promtool")
+	s := newSite(t)
+	clone, n, all := s.clone, s.network, s.machines
 	var l *load
-	for _, section := range strings.Split(page, "\n### ")[1:] {
+	for _, section := range strings.Split(s.page, "\n### ")[1:] {
 		heading, _, _ := strings.Cut(section, "\n")
 		before := map[string]*process{}
 		for name, m := range all {
@@ -90,7 +111,7 @@ func TestMachines(t *testing.T) {
 		}
 		var text string
 		for _, block := range blocks(section, "sh") {
-			text += follow(block)
+			text += s.follow(block)
 		}
 		switch heading {
 		case "One node":
@@ -98,10 +119,7 @@ func TestMachines(t *testing.T) {
 				return []string{all["kv1"].addr + ":7480", all["kv2"].addr + ":7480", all["kv3"].addr + ":7480"}
 			})
 			l.resumeBriefly()
-			t.Run("systemd-analyze takes the unit", func(t *testing.T) {
-				need(t, "systemd-analyze")
-				require.Empty(t, succeed(t, all["kv1"].command(all["kv1"].root, "0", []string{machinePath}, "systemd-analyze", "verify", "kvstore.service"), patience))
-			})
+			t.Run("systemd-analyze takes the unit", all["kv1"].verifyUnit)
 		case "Three nodes":
 			require.Len(t, regexp.MustCompile(`(?m)^\W*kv\d.* 4096 `).FindAllString(text, -1), 3, "each has all partitions:\n%s", text)
 			for name, m := range all {
@@ -133,7 +151,11 @@ func TestMachines(t *testing.T) {
 	for _, m := range all {
 		require.Contains(t, m.running().cmd.Args, "/usr/local/bin/myservice")
 		require.Contains(t, strings.Fields(m.unit["Environment"]), "KVSTORE_PERSISTENT=true")
+		require.NotContains(t, read(t, m.running().log), "ignored", "%s has a variable without effect", m.name)
 	}
+	t.Run("systemd-analyze takes the drop-in", all["kv1"].verifyUnit)
+	scrape(t, n, clone+"/deploy/secrets/prometheus")
+	l.useAdminToken(clone + "/deploy/secrets/node")
 	l.check(3)
 }
 
@@ -204,6 +226,9 @@ func (m *machine) systemctl(command string) error {
 		m.readUnit()
 		m.start()
 	case "restart kvstore":
+		if m.beforeStop != nil {
+			m.beforeStop()
+		}
 		if err := m.stop(); err != nil {
 			return err
 		}
@@ -214,9 +239,21 @@ func (m *machine) systemctl(command string) error {
 	return nil
 }
 
+func (m *machine) verifyUnit(t *testing.T) {
+	need(t, "systemd-analyze")
+	require.Empty(t, succeed(t, m.command(m.root, "0", []string{machinePath}, "systemd-analyze", "verify", "kvstore.service"), patience))
+}
+
 func (m *machine) readUnit() {
+	unit := m.root + "/etc/systemd/system/kvstore.service"
+	text := read(m.t, unit)
+	dropIns, err := filepath.Glob(unit + ".d/*.conf")
+	require.NoError(m.t, err)
+	for _, file := range dropIns {
+		text += read(m.t, file)
+	}
 	m.unit = map[string]string{}
-	for line := range strings.Lines(read(m.t, m.root, "etc/systemd/system/kvstore.service")) {
+	for line := range strings.Lines(text) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		if name == "Environment" {
 			// systemd adds these lines up.

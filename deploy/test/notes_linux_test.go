@@ -58,11 +58,13 @@ func testNotes(t *testing.T, c *controlPlane) {
 
 // buildNotes builds the program of the tutorial, with the changes that the page makes to it.
 func buildNotes(t *testing.T, production string) *image {
-	saved := regexp.MustCompile("(?s)Save this as `(notes.go|main.go|archive.go)`:\n\n```go\n(.*?)```")
+	saved := regexp.MustCompile("(?s)Save this as `(notes.go|main.go)`:\n\n```go\n(.*?)```")
 	dir, m := newDir(t), &image{root: newDir(t), entrypoint: []string{"/notes"}}
-	const fromEnv = "dir, err := options.FromEnv()"
-	for _, file := range saved.FindAllStringSubmatch(read(t, repository, "docs/tutorial.md")+production, -1) {
-		write(t, dir+"/"+file[1], strings.Replace(file[2], fromEnv, blocks(production, "go")[1]+fromEnv, 1), 0o644)
+	withS3 := strings.NewReplacer(
+		"(), nil,", "(), "+strings.TrimSpace(blocks(production, "go")[0])+",",
+		`"example.com/kvstore/service"`, `"example.com/kvstore/contrib/s3"; "example.com/kvstore/service"`)
+	for _, file := range saved.FindAllStringSubmatch(read(t, repository, "docs/tutorial.md"), -1) {
+		write(t, dir+"/"+file[1], withS3.Replace(file[2]), 0o644)
 	}
 	// Build in kvctl's module, which requires the store and contrib/s3 just as the program's own module would.
 	shell(t, repository+"/cmd/kvctl", fmt.Sprintf("CGO_ENABLED=0 go build -o %s/notes %s/*.go", m.root, dir))

@@ -11,9 +11,8 @@ FROM scratch
 COPY --from=build /src/bin/shop /usr/local/bin/shop
 # A new volume takes its owner from this directory, so that the node can write to it.
 COPY --from=build --chown=65532:65532 /src/bin/empty /data
-ENV KVSTORE_DIR=/data
+ENV KVSTORE_DIR=/data KVSTORE_HTTP=:8080
 USER 65532:65532
 EXPOSE 7470 8080
 # No shell stands between, so SIGTERM reaches the shop.
 ENTRYPOINT ["/usr/local/bin/shop"]
-CMD ["-http=:8080"]

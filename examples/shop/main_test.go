@@ -12,24 +12,45 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/service"
 )
 
 const adminToken = "the operator's secret"
 
-func TestService(t *testing.T) {
-	api, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	ctx, stop := context.WithCancel(t.Context())
+// start runs the service on a free port, and returns its URL. stop ends the service, and returns the result of Run.
+func start(t *testing.T, node kvstore.Options) (url string, stop func() error) {
+	addr := make(chan net.Addr, 1)
+	o := &service.Options{Node: node, Addr: "127.0.0.1:0", Server: func(server *http.Server) {
+		base := server.BaseContext
+		server.BaseContext = func(l net.Listener) context.Context {
+			addr <- l.Addr()
+			return base(l)
+		}
+	}}
+	ctx, cancel := context.WithCancel(t.Context())
+	t.Cleanup(cancel)
 	ended := make(chan error, 1)
-	go func() { ended <- run(ctx, "", &kvstore.Options{AdminToken: adminToken}, api, 0) }()
-	defer func() {
-		stop()
-		require.Eventually(t, func() bool { return len(ended) > 0 }, time.Minute, time.Millisecond)
-		require.NoError(t, <-ended)
-	}()
+	go func() { ended <- service.Run(ctx, o, setup) }()
+	select {
+	case a := <-addr:
+		url = "http://" + a.String()
+	case err := <-ended:
+		t.Fatal(err)
+	}
+	return url, func() error {
+		http.DefaultClient.CloseIdleConnections()
+		cancel()
+		return <-ended
+	}
+}
+
+func TestService(t *testing.T) {
+	t.Setenv("KVSTORE_DIR", t.TempDir())
+	url, stop := start(t, kvstore.Options{AdminToken: adminToken})
+	defer func() { require.NoError(t, stop()) }()
 
 	send := func(user, token, method, path string) (status int, body string) {
-		r, err := http.NewRequest(method, "http://"+api.Addr().String()+path, nil)
+		r, err := http.NewRequest(method, url+path, nil)
 		require.NoError(t, err)
 		r.SetBasicAuth(user, token)
 		if token == adminToken {
@@ -84,20 +105,14 @@ func TestProbesAnswerBeforeTheClusterForms(t *testing.T) {
 		t.Cleanup(func() { l.Close() })
 		return l
 	}
-	api := listen()
+	t.Setenv("KVSTORE_DIR", t.TempDir())
 	// The seeds never answer.
 	seeds := []string{listen().Addr().String(), listen().Addr().String()}
-	o := &kvstore.Options{Listen: "127.0.0.1:0", Seeds: seeds}
-	ctx, stop := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- run(ctx, "", o, api, 0) }()
-	defer func() {
-		stop()
-		require.NoError(t, <-ended)
-	}()
+	url, stop := start(t, kvstore.Options{Listen: "127.0.0.1:0", Seeds: seeds})
+	defer func() { require.NoError(t, stop()) }()
 
 	for path, status := range map[string]int{"/livez": 200, "/readyz": 503} {
-		response, err := (&http.Client{Timeout: time.Minute}).Get("http://" + api.Addr().String() + path)
+		response, err := (&http.Client{Timeout: time.Minute}).Get(url + path)
 		require.NoError(t, err)
 		response.Body.Close()
 		require.Equal(t, status, response.StatusCode, path)

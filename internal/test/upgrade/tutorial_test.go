@@ -1,0 +1,204 @@
+//go:build (system || invariants) && unix
+
+package upgrade
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/launch"
+)
+
+// TestTutorialFailsNoRequestInARollingRestart replaces the tutorial's program of 0.10.0, which is in testdata/tutorial,
+// with the present one, and then restarts that. Callers never retry.
+func TestTutorialFailsNoRequestInARollingRestart(t *testing.T) {
+	skipUnlessThorough(t)
+	const drain = "2s"
+	before := launch.BuildAgainstRelease(t, "testdata/tutorial", "0.10.0")
+	after := buildTutorial(t)
+	instances := newNotesProcesses(t)
+	for _, in := range instances {
+		in.start(t, exec.Command(before, "-http", in.http, "-drain", drain))
+	}
+	b := newBalancer(t, instances)
+	for _, in := range instances {
+		in.awaitReady(t)
+	}
+	stopLoad := b.load(t)
+
+	for _, isUpgrade := range []bool{true, false} {
+		for _, in := range instances {
+			b.awaitNotes(t, 100)
+			// The old program passes /readyz while it drains, so it relies on the platform to withdraw it.
+			in.withdrawn.Store(isUpgrade)
+			require.NoError(t, in.process.Signal(syscall.SIGTERM))
+			require.NoError(t, in.process.Wait())
+			require.Eventually(t, func() bool { return !in.ready.Load() }, time.Minute, time.Millisecond)
+			in.withdrawn.Store(false)
+			in.start(t, exec.Command(after), "KVSTORE_HTTP="+in.http, "KVSTORE_DRAIN="+drain, "KVSTORE_OWNERS=3", "KVSTORE_PERSISTENT=true")
+			in.awaitReady(t)
+		}
+	}
+	b.awaitNotes(t, 100)
+	stopLoad()
+
+	for note := range b.notes.Load() {
+		require.NoError(t, b.check(note))
+	}
+	t.Logf("%d notes were written and read back", b.notes.Load())
+}
+
+// buildTutorial builds the program of docs/tutorial.md.
+func buildTutorial(t *testing.T) (program string) {
+	page, err := os.ReadFile("../../../docs/tutorial.md")
+	require.NoError(t, err)
+	dir := filepath.Join(t.TempDir(), "notes")
+	require.NoError(t, os.Mkdir(dir, 0o755))
+	saved := regexp.MustCompile("(?s)Save this as `(notes.go|main.go)`:\n\n```go\n(.*?)```")
+	for _, file := range saved.FindAllSubmatch(page, -1) {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, string(file[1])), file[2], 0o644))
+	}
+	return launch.BuildAgainstSource(t, dir, "../../..")
+}
+
+// A notesProcess is one of the tutorial's three processes.
+type notesProcess struct {
+	name, http string
+	env        []string
+	process    *launch.Process
+	// ready holds the result of the last probe.
+	ready     atomic.Bool
+	withdrawn atomic.Bool
+}
+
+func newNotesProcesses(t *testing.T) (all []*notesProcess) {
+	seeds := []string{launch.FreeAddr(t), launch.FreeAddr(t), launch.FreeAddr(t)}
+	for i, listen := range seeds {
+		name := fmt.Sprint("n", i+1)
+		all = append(all, &notesProcess{name: name, http: launch.FreeAddr(t), env: []string{
+			"KVSTORE_NODE_ID=" + name,
+			"KVSTORE_DIR=" + t.TempDir(),
+			"KVSTORE_LISTEN=" + listen,
+			"KVSTORE_SEEDS=" + strings.Join(seeds, ","),
+		}})
+	}
+	return all
+}
+
+func (in *notesProcess) start(t *testing.T, cmd *exec.Cmd, env ...string) {
+	cmd.Env = append(env, in.env...)
+	in.process = launch.Start(t, in.name, cmd)
+}
+
+func (in *notesProcess) awaitReady(t *testing.T) {
+	require.Eventually(t, in.ready.Load, 2*time.Minute, time.Millisecond, "%s is not ready", in.name)
+}
+
+// A balancer sends each request to one instance that has passed its last probe.
+type balancer struct {
+	instances []*instance
+	client    *http.Client
+	// notes counts the notes that the load has begun to write. Each has its number as its name and text.
+	notes atomic.Int64
+}
+
+func newBalancer(t *testing.T, instances []*notesProcess) *balancer {
+	transport := &http.Transport{MaxIdleConnsPerHost: 8}
+	b := &balancer{instances: instances, client: &http.Client{Transport: transport, Timeout: time.Minute}}
+	var probes sync.WaitGroup
+	t.Cleanup(probes.Wait)
+	for _, in := range instances {
+		probes.Go(func() {
+			for tick := time.Tick(100 * time.Millisecond); t.Context().Err() == nil; <-tick {
+				_, err := b.send(in, "GET", "/readyz", "")
+				in.ready.Store(err == nil)
+			}
+		})
+	}
+	return b
+}
+
+// load writes notes and reads them back until stop is called. Any failed request fails the test.
+func (b *balancer) load(t *testing.T) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var callers sync.WaitGroup
+	for range 4 {
+		callers.Go(func() {
+			for tick := time.Tick(10 * time.Millisecond); ctx.Err() == nil; <-tick {
+				note := b.notes.Add(1) - 1
+				_, err := b.request("PUT", note, fmt.Sprint(note))
+				if err == nil {
+					err = b.check(note)
+				}
+				if err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	stop = func() {
+		cancel()
+		callers.Wait()
+	}
+	t.Cleanup(stop)
+	return stop
+}
+
+func (b *balancer) awaitNotes(t *testing.T, more int64) {
+	want := b.notes.Load() + more
+	require.Eventually(t, func() bool { return t.Failed() || b.notes.Load() >= want }, time.Minute, time.Millisecond)
+	if t.Failed() {
+		t.FailNow()
+	}
+}
+
+func (b *balancer) check(note int64) error {
+	text, err := b.request("GET", note, "")
+	if err == nil && text != fmt.Sprint(note) {
+		return fmt.Errorf("note %d is %q", note, text)
+	}
+	return err
+}
+
+func (b *balancer) request(method string, note int64, text string) (string, error) {
+	for _, i := range rand.Perm(len(b.instances)) {
+		if in := b.instances[i]; !in.withdrawn.Load() && in.ready.Load() {
+			return b.send(in, method, fmt.Sprint("/notes/", note), text)
+		}
+	}
+	return "", errors.New("no instance is ready")
+}
+
+func (b *balancer) send(in *instance, method, path, text string) (string, error) {
+	r, err := http.NewRequest(method, "http://"+in.http+path, strings.NewReader(text))
+	if err != nil {
+		return "", err
+	}
+	answer, err := b.client.Do(r)
+	if err != nil {
+		return "", err
+	}
+	defer answer.Body.Close()
+	body, err := io.ReadAll(answer.Body)
+	if answer.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("%s %s at %s: %s: %s", method, path, in.name, answer.Status, body)
+	}
+	return string(body), err
+}
