@@ -112,7 +112,7 @@ func (in *notesProcess) awaitReady(t *testing.T) {
 
 // A balancer sends each request to one instance that has passed its last probe.
 type balancer struct {
-	instances []*instance
+	instances []*notesProcess
 	client    *http.Client
 	// notes counts the notes that the load has begun to write. Each has its number as its name and text.
 	notes atomic.Int64
@@ -186,7 +186,7 @@ func (b *balancer) request(method string, note int64, text string) (string, erro
 	return "", errors.New("no instance is ready")
 }
 
-func (b *balancer) send(in *instance, method, path, text string) (string, error) {
+func (b *balancer) send(in *notesProcess, method, path, text string) (string, error) {
 	r, err := http.NewRequest(method, "http://"+in.http+path, strings.NewReader(text))
 	if err != nil {
 		return "", err
