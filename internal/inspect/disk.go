@@ -51,5 +51,5 @@ func (in *Inspector) isDiskFullOrFailed() bool {
 }
 
 func (in *Inspector) isWALStalled() bool {
-	return in.store.Throttle.RecentWALLatency() > in.WALStallThreshold()
+	return max(in.store.Throttle.RecentWALLatency(), in.testSyncDelay()) > in.WALStallThreshold()
 }

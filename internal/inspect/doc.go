@@ -11,6 +11,7 @@
 //	settings that differ between members                    settings.go
 //	problems with members, quorums and failing calls        problems.go
 //	disk errors and deleted files                           disk.go
+//	disks that hang while nobody writes                     testsync.go, diskpoll.go
 //	certificates that expire                                certificates.go, tlsidentity.go
 //	what this node has seen of the members                  history.go
 //	faults that keep returning                              flapping.go
@@ -21,7 +22,7 @@
 //	the risks of a membership change                        risks.go
 //
 // Rules:
-//   - The package changes and repairs nothing.
+//   - The package changes no data and repairs nothing.
 //   - An unresponsive member is part of the result, not an error.
 //
 // The package depends on repair, hints, cluster and store. Only the root package imports it.

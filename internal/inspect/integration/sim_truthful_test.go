@@ -1,0 +1,92 @@
+//go:build system || invariants
+
+package integration_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+// consoleState returns what a node sends to its console.
+func consoleState(c *kvtest.Cluster, node int) (headline string, status kvstore.Status) {
+	var state struct {
+		Verdict []struct{ Says string }
+		Status  kvstore.Status
+	}
+	require.NoError(c.T, json.Unmarshal(adminPage(c.Node(node).DB(), "/console/api/state"), &state))
+	return state.Verdict[0].Says, state.Status
+}
+
+func TestSimIdleMemberWithHungDiskIsNamed(t *testing.T) {
+	for name, watch := range map[string]func(*kvtest.Cluster){
+		"by its readiness probe": func(c *kvtest.Cluster) { require.Error(c.T, c.Node(1).DB().Health(ctx)) },
+		"by another's status":    func(c *kvtest.Cluster) { sim.Status(c, 0) },
+		"by its own status":      func(c *kvtest.Cluster) { sim.Status(c, 1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+				time.Sleep(2 * time.Minute)
+				require.NoError(t, c.Node(1).DB().Health(ctx))
+				time.Sleep(time.Second)
+				c.FailDisk(1, kvtest.DiskHung)
+				for end := c.Now() + 25*time.Second; c.Now() < end; time.Sleep(2 * time.Second) {
+					watch(c)
+				}
+				for i := range 3 {
+					headline, s := consoleState(c, i)
+					require.Equal(t, "n1 rejects writes.", headline)
+					require.Len(t, s.Problems, 1)
+					require.Contains(t, s.Advice, "its disk hangs")
+					require.Equal(t, "n0 n2", sim.IDsUnsafeToStop(s))
+				}
+
+				c.FailDisk(1, kvtest.DiskHealthy)
+				time.Sleep(time.Second)
+				require.Empty(t, statusOf(c).Problems)
+				require.Empty(t, sim.IDsUnsafeToStop(statusOf(c)))
+			})
+		})
+	}
+}
+
+// A script asks only once before it stops a member.
+func TestSimFirstStatusDoubtsAHungDisk(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		time.Sleep(2 * time.Minute)
+		c.FailDisk(1, kvtest.DiskHung)
+		time.Sleep(20 * time.Second)
+		s := statusOf(c)
+		require.ErrorIs(t, s.CheckSafeToStop("n0"), kvstore.ErrNotReady)
+		require.NoError(t, s.CheckSafeToStop("n1"))
+		require.Contains(t, s.String(), "the disk of n1")
+	})
+}
+
+func TestSimIdleDisksAreTestedOnlyForAWatcher(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		syncs := func() (n uint64) {
+			for _, node := range c.Running() {
+				n += node.DB().Metrics().Engine.Syncs
+			}
+			return n
+		}
+		time.Sleep(2 * time.Minute)
+		before := syncs()
+		time.Sleep(3 * time.Minute)
+		require.Equal(t, before, syncs())
+
+		for i := range 59 {
+			require.Empty(t, sim.Status(c, i%3).Problems, fmt.Sprint("second ", i))
+			time.Sleep(time.Second)
+		}
+		require.LessOrEqual(t, syncs()-before, uint64(3*4), "each member syncs at most once in 15 s")
+	})
+}

@@ -1,0 +1,126 @@
+package inspect
+
+import (
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/run"
+)
+
+// A disk that hangs shows no symptom while nobody writes. A test sync finds it. Only a health check or a requested status
+// starts one, so a cluster that nobody watches stays idle.
+
+const (
+	// testSyncKey is the system key that is deleted to force a sync. It never has a value.
+	testSyncKey = "node/probe"
+	// syncTrustTime is how long a completed sync spares the disk a test for the status.
+	syncTrustTime = 15 * time.Second
+	// testSyncWait is how long the status waits for a test sync. It leaves half of statusTimeout for the network.
+	testSyncWait = statusTimeout / 2
+	// testSyncSlack is how many syncs of the usual duration a test may take before it is overdue.
+	testSyncSlack = 4
+)
+
+// A testSync is one synced write to the write-ahead log.
+type testSync struct {
+	began time.Time
+	// followsStall is set if the previous test took longer than WALStallThreshold.
+	followsStall bool
+
+	done chan struct{} // closed when err is set
+	err  error
+}
+
+// A syncTracker knows when the write-ahead log last synced. It allows one test at a time, so that a hung disk blocks only one
+// goroutine.
+type syncTracker struct {
+	sync.Mutex
+	running *testSync // nil unless a test is in progress
+	// syncs is the engine's number of syncs, and syncedAt is when that was first seen or a test ended.
+	syncs    uint64
+	syncedAt time.Time
+	// wasStalled is set if the last test took longer than WALStallThreshold.
+	wasStalled bool
+}
+
+// TestSync makes a synced write, or waits for the test in progress. It blocks for as long as the disk hangs.
+func (in *Inspector) TestSync() error {
+	in.syncs.Lock()
+	t := in.syncs.running
+	if t != nil {
+		in.syncs.Unlock()
+		<-t.done
+		return t.err
+	}
+	t = in.syncs.newTestLocked()
+	in.syncs.running = t
+	in.syncs.Unlock()
+	in.runTestSync(t)
+	return t.err
+}
+
+func (s *syncTracker) newTestLocked() *testSync {
+	return &testSync{began: run.Now(), followsStall: s.wasStalled, done: make(chan struct{})}
+}
+
+func (in *Inspector) runTestSync(t *testSync) {
+	defer close(t.done)
+	t.err = in.store.Keys.Remove(testSyncKey)
+	syncs := in.store.Engine().Metrics().Syncs
+	in.syncs.Lock()
+	defer in.syncs.Unlock()
+	in.syncs.running = nil
+	in.syncs.syncs = syncs
+	in.syncs.syncedAt = run.Now()
+	in.syncs.wasStalled = run.Since(t.began) > in.WALStallThreshold()
+}
+
+// observeSyncs notes whether the write-ahead log has synced since the last call.
+func (in *Inspector) observeSyncs() {
+	syncs := in.store.Engine().Metrics().Syncs
+	in.syncs.Lock()
+	defer in.syncs.Unlock()
+	if syncs > in.syncs.syncs {
+		in.syncs.syncs = syncs
+		in.syncs.syncedAt = run.Now()
+		in.syncs.wasStalled = false
+	}
+}
+
+// testSyncDelay returns how long the running test has waited without any sync completing, or 0 if none is running.
+func (in *Inspector) testSyncDelay() time.Duration {
+	in.syncs.Lock()
+	defer in.syncs.Unlock()
+	if in.syncs.running == nil {
+		return 0
+	}
+	return min(run.Since(in.syncs.running.began), run.Since(in.syncs.syncedAt))
+}
+
+// testSyncIfIdle returns the test in progress, which it starts if necessary. It returns nil if a recent sync has shown
+// that the disk works.
+func (in *Inspector) testSyncIfIdle() *testSync {
+	s := &in.syncs
+	s.Lock()
+	defer s.Unlock()
+	if s.running == nil && (s.wasStalled || run.Since(s.syncedAt) >= syncTrustTime) {
+		t := s.newTestLocked()
+		if in.life.Workers.TryGo(func() { in.runTestSync(t) }) {
+			s.running = t
+		}
+	}
+	return s.running
+}
+
+// isTestSyncOverdue tests an idle disk, and reports whether that takes much longer than usual. It waits for at most
+// testSyncWait.
+func (in *Inspector) isTestSyncOverdue() bool {
+	t := in.testSyncIfIdle()
+	if t == nil {
+		return false
+	}
+	if _, err := run.Wait(in.life.Context(), t.began.Add(testSyncWait), t.done); err == nil {
+		return false
+	}
+	return t.followsStall || in.testSyncDelay() > in.store.Keys.SyncTime.EstimateDuration(testSyncSlack)
+}
