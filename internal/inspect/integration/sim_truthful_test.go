@@ -3,6 +3,7 @@
 package integration_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"testing"
@@ -88,5 +89,33 @@ func TestSimIdleDisksAreTestedOnlyForAWatcher(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		require.LessOrEqual(t, syncs()-before, uint64(3*4), "each member syncs at most once in 15 s")
+	})
+}
+
+// runWithSlowMoves runs the scenario on a cluster whose data takes minutes to move.
+func runWithSlowMoves(t *testing.T, nodes int, scenario func(*kvtest.Cluster)) {
+	slowMoves := func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 1 << 10 }
+	sim.Run(t, 1, &kvtest.Options{Nodes: nodes, Spares: 1, Configure: slowMoves}, func(c *kvtest.Cluster) {
+		sim.AwaitStableMembership(c)
+		c.Settle()
+		sim.PutIncompressible(c, 400, 2000, kvstore.All)
+		time.Sleep(time.Minute)
+		scenario(c)
+	})
+}
+
+func TestSimSafeToStopColumnsAgreeWithTheWait(t *testing.T) {
+	runWithSlowMoves(t, 4, func(c *kvtest.Cluster) {
+		brief, cancel := context.WithTimeout(ctx, 10*time.Second)
+		defer cancel()
+		require.ErrorContains(c.T, c.Node(3).DB().Leave(brief), "the change goes on")
+
+		s := statusOf(c)
+		for _, m := range s.Members {
+			require.Error(c.T, s.CheckSafeToStop(m.ID))
+			require.Regexp(c.T, "(?m)^"+m.ID+" .* no$", s.String())
+		}
+		_, shown := consoleState(c, 0)
+		require.Equal(c.T, "n0 n1 n2 n3", sim.IDsUnsafeToStop(shown))
 	})
 }
