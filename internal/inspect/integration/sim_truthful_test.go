@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -117,5 +118,31 @@ func TestSimSafeToStopColumnsAgreeWithTheWait(t *testing.T) {
 		}
 		_, shown := consoleState(c, 0)
 		require.Equal(c.T, "n0 n1 n2 n3", sim.IDsUnsafeToStop(shown))
+	})
+}
+
+func TestSimBlockedChangeOffersRecoveryAsLateAsTheHeadline(t *testing.T) {
+	const recovery = "ForceRecoverWithDataLoss"
+	runWithSlowMoves(t, 5, func(c *kvtest.Cluster) {
+		c.Crash(4)
+		time.Sleep(time.Minute)
+		brief, cancel := context.WithTimeout(ctx, 10*time.Second)
+		defer cancel()
+		require.ErrorContains(c.T, c.Node(0).DB().Remove(brief, "n4"), "the change goes on")
+
+		c.Crash(3)
+		began := c.Now()
+		for p, err := range c.Node(0).DB().Change(ctx, kvstore.Change{}) {
+			require.NoError(c.T, err)
+			s := statusOf(c)
+			if c.Now()-began < 30*time.Second {
+				require.NotContains(c.T, p.Waiting+s.String(), recovery, "after %v", c.Now()-began)
+			} else if strings.Contains(p.Waiting, recovery) {
+				require.Contains(c.T, s.Change.Waiting, recovery)
+				require.Contains(c.T, s.Advice, recovery)
+				break
+			}
+			require.Less(c.T, c.Now()-began, 40*time.Second, p.Waiting)
+		}
 	})
 }

@@ -8,10 +8,13 @@ import (
 )
 
 // BriefOutageAdvice returns the advice for an outage that is too young for a forced recovery, and otherwise nil.
-// health describes the members now, and lasting shows only those of their faults that have lasted long enough.
-func (m *Mover) BriefOutageAdvice(v *cluster.View, health, lasting []MemberHealth) error {
+func (m *Mover) BriefOutageAdvice(v *cluster.View, health []MemberHealth) error {
 	s := m.statusesFromHealth(v, health)
-	if s.forcedRecoveryAdvice() == nil || m.statusesFromHealth(v, lasting).forcedRecoveryAdvice() != nil {
+	if s.forcedRecoveryAdvice() == nil {
+		return nil
+	}
+	lasting := m.statusesFromHealth(v, m.WithoutRecentFaults(v, health))
+	if lasting.forcedRecoveryAdvice() != nil {
 		return nil
 	}
 	goneIDs := s.missingMemberIDs()
@@ -20,4 +23,13 @@ func (m *Mover) BriefOutageAdvice(v *cluster.View, health, lasting []MemberHealt
 	}
 	return s.withLinkOutageWarning(s.withCutOffWarning(fmt.Errorf("the cluster cannot do without %s: "+
 		"check their processes and the network; start each, or wait if it is restarting or cut off", strings.Join(goneIDs, ", "))))
+}
+
+// health returns the health of each member, as far as the poll shows it.
+func (s *memberStatuses) health() []MemberHealth {
+	all := make([]MemberHealth, len(s.Nodes))
+	for i := range all {
+		all[i] = MemberHealth{Answers: s.epochs[i] > 0, Incomplete: s.replies[i].Incomplete}
+	}
+	return all
 }
