@@ -11,7 +11,7 @@
 //	settings that differ between members                    settings.go
 //	problems with members, quorums and failing calls        problems.go
 //	disk errors and deleted files                           disk.go
-//	disks that hang while nobody writes                     testsync.go, diskpoll.go
+//	idle disks that hang, and members without a disk        diskpoll.go, testsync.go
 //	certificates that expire                                certificates.go, tlsidentity.go
 //	what this node has seen of the members                  history.go
 //	faults that keep returning                              flapping.go

@@ -15,6 +15,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/transport"
 )
 
 // consoleState returns what a node sends to its console.
@@ -144,5 +145,41 @@ func TestSimBlockedChangeOffersRecoveryAsLateAsTheHeadline(t *testing.T) {
 			}
 			require.Less(c.T, c.Now()-began, 40*time.Second, p.Waiting)
 		}
+	})
+}
+
+func TestSimMembersInMemoryAreNamed(t *testing.T) {
+	var network transport.Transport
+	o := &kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) { network = o.Transport }}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		open := func(o kvstore.Options, seed string) *kvstore.DB {
+			o.Transport = network
+			o.MemoryBytes = 8 << 20
+			o.Partitions = 64
+			o.Seeds = strings.Fields(seed)
+			db, err := kvstore.Open("", &o)
+			require.NoError(t, err)
+			t.Cleanup(func() { require.NoError(t, db.Close()) })
+			require.NoError(t, db.Ready(ctx))
+			return db
+		}
+		inMemory := func(db *kvstore.DB) (ids []string) {
+			for _, p := range must(db.Status(ctx)).Problems {
+				if strings.Contains(p.Summary, "in memory") {
+					ids = append(ids, p.Member)
+				}
+			}
+			return ids
+		}
+		member := open(kvstore.Options{NodeID: "m1", Listen: "n0:2"}, "n0:1")
+		open(kvstore.Options{NodeID: "m2", Listen: "n0:3"}, "n0:1")
+		open(kvstore.Options{NodeID: "proxy", Listen: "n0:4", Proxy: true}, "n0:1")
+		cache := open(kvstore.Options{Cluster: "cache", NodeID: "c1", Listen: "n0:5"}, "")
+		open(kvstore.Options{Cluster: "cache", NodeID: "c2", Listen: "n0:6"}, "n0:5")
+		time.Sleep(10 * time.Second)
+
+		require.Equal(t, []string{"m1", "m2"}, inMemory(c.Node(0).DB()))
+		require.Equal(t, []string{"m1", "m2"}, inMemory(member))
+		require.Empty(t, inMemory(cache))
 	})
 }

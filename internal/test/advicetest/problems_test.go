@@ -18,6 +18,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/ring"
 )
@@ -111,6 +112,21 @@ var problemRows = []row{
 		remedy: replaceByNewNode,
 	},
 	hungDiskRow(),
+	{
+		name: "a disk hangs while nobody writes",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.pauseWriting()
+			time.Sleep(2 * time.Minute)
+			w.FailDisk(2, kvtest.DiskHung)
+			w.noteFrom(0, w.status(w.Node(0)).String())
+		},
+		says: []string{"has not finished a test sync"},
+		remedy: func(w *world) {
+			w.FailDisk(w.culprit("the disk of %s has not finished"), kvtest.DiskHealthy)
+		},
+	},
+	inMemoryMemberRow(),
 	{
 		name: "the disk of one of three owners stays read-only",
 		cause: func(w *world) {
@@ -274,6 +290,31 @@ func hungDiskRow() row {
 			w.Crash(w.culprit("%s takes no writes"))
 			release()
 			replaceByNewNode(w)
+		},
+	}
+}
+
+func inMemoryMemberRow() row {
+	var member *kvstore.DB
+	return row{
+		name: "a member keeps its data in memory",
+		cause: func(w *world) {
+			w.form(0, 1)
+			// Every machine has a disk, so this member runs beside the node of machine 0.
+			o := w.settings[2]
+			o.Listen = "n0:2"
+			o.Transport = w.networks[0]
+			var err error
+			member, err = kvstore.Open("", &o)
+			w.NoError(err)
+			w.T.Cleanup(func() { _ = member.Close() })
+			w.NoError(member.Ready(w.ctx))
+		},
+		says: []string{"keeps its data in memory, unlike"},
+		remedy: func(w *world) {
+			w.NoError(member.AwaitSafeToStop(w.ctx))
+			w.NoError(member.Close())
+			w.start(w.culprit("%s keeps its data in memory"))
 		},
 	}
 }
