@@ -87,6 +87,8 @@ type faultRecord struct {
 	memberFault
 	onsets   []time.Time
 	lastSeen time.Time
+	// lastCrash is zero unless the fault is a crash.
+	lastCrash time.Time
 }
 
 func (r *faultRecord) keepsReturning() bool {
@@ -110,6 +112,13 @@ func (l *faultLog) add(now time.Time, f memberFault) {
 	r := l.record(f)
 	r.onsets = append(r.onsets, now)
 	r.lastSeen = now
+}
+
+// addCrash records a crash, which is known only now that the member is back. lastUp is when its old process was last seen.
+func (l *faultLog) addCrash(now time.Time, memberID string, lastUp time.Time) {
+	f := memberFault{memberID, crashed}
+	l.add(now, f)
+	l.record(f).lastCrash = lastUp
 }
 
 // addOnsets records an occurrence of each present fault that has just appeared, and forgets the old occurrences.
@@ -136,6 +145,9 @@ func (l faultLog) problems(now time.Time, observerID string) (all []condition.Co
 		}
 		text := faultTexts[r.fault]
 		times := fmt.Sprintf("%d times in the last %d minutes", len(r.onsets), max(now.Sub(r.onsets[0])/time.Minute+1, 2))
+		if !r.lastCrash.IsZero() {
+			times += ", most recently at about " + r.lastCrash.UTC().Format("15:04:05 MST")
+		}
 		c := condition.NewWarning(flapping, text.summary, "no longer "+text.summary, fmt.Errorf(text.advice, r.member, times, observerID))
 		all = append(all, c.ForMember(r.member).WithUrgency(condition.Listed))
 	}

@@ -35,6 +35,7 @@ type history struct {
 type memberHistory struct {
 	boot     uint64    // identifies the member's process; 0 before the first connection
 	bootSeen time.Time // when this node first saw that process
+	lastUp   time.Time // when this node last saw the member up
 	// missedChecks counts the consecutive checks at which the member was unreachable.
 	missedChecks int
 	// stopsAsPlanned is set once the process has announced its stop.
@@ -90,6 +91,7 @@ func (m *memberHistory) observe(now time.Time, s sighting) (ended fault) {
 		m.bootSeen = now
 		m.stopsAsPlanned = false
 	}
+	m.lastUp = now
 	m.missedChecks = 0
 	m.isExcused = false
 	return ended
@@ -167,11 +169,14 @@ func (h *history) observeMemberLocked(now time.Time, v *cluster.View, i int, sel
 	}
 	m := h.memberLocked(n.ID)
 	m.noteRoundTrip(n)
+	lastUp := m.lastUp
 	switch ended := m.observe(now, s); {
 	case ended == isolated && h.mu.isIsolated:
 		h.mu.isIsolated = false
 		h.mu.faults.add(now, memberFault{selfID, isolated})
-	case ended == crashed, ended == restarted, ended == unreachable:
+	case ended == crashed:
+		h.mu.faults.addCrash(now, n.ID, lastUp)
+	case ended == restarted, ended == unreachable:
 		h.mu.faults.add(now, memberFault{n.ID, ended})
 	}
 	return m

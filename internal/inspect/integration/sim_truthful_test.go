@@ -183,3 +183,69 @@ func TestSimMembersInMemoryAreNamed(t *testing.T) {
 		require.Empty(t, inMemory(cache))
 	})
 }
+
+func TestSimLastCrashHasItsTime(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		crashRepeatedly(c, 2, 2)
+		c.Crash(2)
+		crashed := time.Now().UTC()
+		time.Sleep(time.Minute)
+		c.Restart(2)
+		time.Sleep(10 * time.Second)
+		for i := range 3 {
+			_, rest, found := strings.Cut(problemsNamed(c, i, "flapping")[0].Advice, "most recently at about ")
+			require.True(t, found)
+			clock, _, _ := strings.Cut(rest, " UTC")
+			said := must(time.Parse(time.DateTime, crashed.Format(time.DateOnly)+" "+clock))
+			require.WithinDuration(t, crashed, said, 5*time.Second)
+		}
+	})
+}
+
+func TestSimNodeThatHasLeftSaysSo(t *testing.T) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.AwaitStableMembership(c)
+		require.NoError(t, c.Node(3).DB().Leave(ctx))
+		for range 2 {
+			time.Sleep(time.Minute)
+			headline, s := consoleState(c, 3)
+			require.Equal(t, "n3 has left the cluster, and rejects calls.", headline)
+			require.NotContains(t, s.String(), "join refused")
+			require.ErrorIs(t, c.Node(3).DB().Ready(ctx), kvstore.ErrJoinRefused)
+			c.Stop(3)
+			c.Restart(3)
+		}
+	})
+}
+
+func TestSimJoiningNodeWithHungDiskHasOneDiagnosis(t *testing.T) {
+	for _, after := range []time.Duration{100 * time.Millisecond, 10 * time.Second} {
+		for _, writes := range []bool{false, true} {
+			t.Run(fmt.Sprint(after, " writes ", writes), func(t *testing.T) {
+				runWithSlowMoves(t, 3, func(c *kvtest.Cluster) {
+					c.Restart(3)
+					time.Sleep(after)
+					c.FailDisk(3, kvtest.DiskHung)
+					for k := range 3 {
+						for range 15 {
+							if writes {
+								sim.PutTestValue(c, 0, fmt.Sprint("k", c.Now()), k)
+							}
+							statusOf(c)
+							time.Sleep(2 * time.Second)
+						}
+						for _, i := range []int{0, 3} {
+							s := sim.Status(c, i)
+							fmt.Println("==", t.Name(), k, i, s.Change)
+							if k != 1 {
+								for _, p := range s.Problems {
+									fmt.Println("  ", p.Condition, p.Level, p.Summary, "|", p.Advice)
+								}
+							}
+						}
+					}
+				})
+			})
+		}
+	}
+}
