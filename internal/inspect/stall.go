@@ -74,11 +74,27 @@ func (in *Inspector) WriteError() error {
 	return cmp.Or(r.Failure, r.Retrying, r.Shortage)
 }
 
+// A diskFault is a member's reason to refuse writes although it has space.
+type diskFault struct{ error }
+
+func (f diskFault) Unwrap() error { return f.error }
+
+// remedyForRefusedWrites returns the remedy for the members that refuse writes. It names the cause if there is only one
+// such member, and its problem in known shows that space is not the cause.
+func remedyForRefusedWrites(memberIDs []string, known []condition.Condition) string {
+	for _, c := range conditionsNamed(stallReportName, known) {
+		if cause, ok := errors.AsType[diskFault](c.Advice); ok && len(memberIDs) == 1 {
+			return fmt.Sprintf("fix the cause at %s: %v", c.Member, cause)
+		}
+	}
+	return "check for a full or failing disk at " + listMembers(memberIDs)
+}
+
 // RefineAdvice merges a member's own report into the advice of its problem "no-writes".
 func RefineAdvice(problem, report condition.Condition) error {
 	if strings.HasSuffix(report.Summary, faultSummary) {
 		return fmt.Errorf("%s takes no writes. The cause: %w. If that names no remedy, check its disk. "+
-			"Its log says whether it needs a restart", problem.Member, report.Advice)
+			"Its log says whether it needs a restart", problem.Member, diskFault{report.Advice})
 	}
 	if strings.HasSuffix(report.Summary, refusalSummary) {
 		return fmt.Errorf("%w. The cause: %w", problem.Advice, report.Advice)

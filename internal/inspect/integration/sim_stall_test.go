@@ -50,3 +50,17 @@ func TestSimNoWritesAdviceNamesTheCause(t *testing.T) {
 		})
 	}
 }
+
+func TestSimLoneNodeBlamesItsMovedDirectory(t *testing.T) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
+		require.NoError(t, c.Node(0).Disk().Rename("/node", "/moved"))
+		time.Sleep(time.Minute)
+		s := statusOf(c)
+		require.Equal(t, "no-quorum", s.Problems[0].Condition)
+		require.Contains(t, s.Problems[0].Advice, "the directory was moved")
+		require.NotContains(t, s.Advice, "full or failing")
+		require.NoError(t, c.Node(0).Disk().Rename("/moved", "/node"))
+		time.Sleep(time.Minute)
+		require.Empty(t, statusOf(c).Advice)
+	})
+}
