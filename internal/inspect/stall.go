@@ -38,10 +38,18 @@ func (in *Inspector) announceStall(v *cluster.View) {
 	}
 }
 
+// IsDiskStalled reports whether the member's disk hangs. Another member must have said so at one of its last checks.
+func (in *Inspector) IsDiskStalled(memberID string) bool {
+	if memberID == in.store.Self.ID {
+		return in.stallReports() != nil
+	}
+	at, ok := in.stallHeardAt.Load(memberID)
+	return ok && run.Since(at.(time.Time)) < 3*statusCheckInterval
+}
+
 // explainSilence marks a member that has not replied as stalled, if it has said so at one of its last checks.
 func (in *Inspector) explainSilence(status *MemberStatus, memberID string) {
-	at, ok := in.stallHeardAt.Load(memberID)
-	if ok && status.IsUnresponsive() && run.Since(at.(time.Time)) < 3*statusCheckInterval {
+	if status.IsUnresponsive() && in.IsDiskStalled(memberID) {
 		status.stalled = true
 		status.Problems = []condition.Condition{{Name: stallReportName, Member: memberID, Source: condition.Relayed,
 			Advice: StalledDiskAdvice(memberID)}}

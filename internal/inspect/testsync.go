@@ -97,6 +97,9 @@ func (in *Inspector) testSyncDelay() time.Duration {
 	return min(run.Since(in.syncs.running.began), run.Since(in.syncs.syncedAt))
 }
 
+// StartTestSyncIfIdle tests the disk in the background, unless it has synced recently.
+func (in *Inspector) StartTestSyncIfIdle() { in.testSyncIfIdle() }
+
 // testSyncIfIdle returns the test in progress, which it starts if necessary. It returns nil if a recent sync has shown
 // that the disk works.
 func (in *Inspector) testSyncIfIdle() *testSync {

@@ -219,33 +219,38 @@ func TestSimNodeThatHasLeftSaysSo(t *testing.T) {
 }
 
 func TestSimJoiningNodeWithHungDiskHasOneDiagnosis(t *testing.T) {
-	for _, after := range []time.Duration{100 * time.Millisecond, 10 * time.Second} {
-		for _, writes := range []bool{false, true} {
-			t.Run(fmt.Sprint(after, " writes ", writes), func(t *testing.T) {
-				runWithSlowMoves(t, 3, func(c *kvtest.Cluster) {
-					c.Restart(3)
-					time.Sleep(after)
-					c.FailDisk(3, kvtest.DiskHung)
-					for k := range 3 {
-						for range 15 {
-							if writes {
-								sim.PutTestValue(c, 0, fmt.Sprint("k", c.Now()), k)
-							}
-							statusOf(c)
-							time.Sleep(2 * time.Second)
-						}
-						for _, i := range []int{0, 3} {
-							s := sim.Status(c, i)
-							fmt.Println("==", t.Name(), k, i, s.Change)
-							if k != 1 {
-								for _, p := range s.Problems {
-									fmt.Println("  ", p.Condition, p.Level, p.Summary, "|", p.Advice)
-								}
-							}
+	for name, test := range map[string]struct {
+		hangsAfter time.Duration
+		writes     bool
+		seenAt     []int
+	}{
+		"before it is a member": {100 * time.Millisecond, false, []int{3}},
+		"idle":                  {10 * time.Second, false, []int{0, 3}},
+		"with writes":           {10 * time.Second, true, []int{0, 3}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runWithSlowMoves(t, 3, func(c *kvtest.Cluster) {
+				c.Restart(3)
+				time.Sleep(test.hangsAfter)
+				c.FailDisk(3, kvtest.DiskHung)
+				for k := range 20 {
+					if test.writes {
+						sim.PutTestValue(c, 0, fmt.Sprint("k", k), k)
+					}
+					sim.Status(c, 3)
+					time.Sleep(2 * time.Second)
+				}
+				for _, i := range test.seenAt {
+					s := sim.Status(c, i)
+					require.NotEmpty(c.T, s.Problems)
+					require.NotContains(c.T, s.String(), "needs no action")
+					for _, p := range s.Problems {
+						if p.Condition != "change" {
+							require.Contains(c.T, p.Advice, "its disk hangs", "%s at n%d", p.Condition, i)
 						}
 					}
-				})
+				}
 			})
-		}
+		})
 	}
 }
