@@ -149,6 +149,8 @@ func TestSimDamageDefences(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			if tt.defence == "LookAgain" {
 				sim.DisableRule(t, "ReadOnce") // it has this read look again too, as long as the write is recent
+				// The read must have both records after one round trip, but checksums that differ cost a second one.
+				sim.DisableRule(t, "EqualReads")
 			}
 			sim.Run(t, 1, &tt.o, func(c *kvtest.Cluster) {
 				violations, differ := tt.run(c)

@@ -147,6 +147,9 @@ func nextRound(c *kvtest.Cluster, node int, key string) {
 // others, but while that is under way a put takes its place at the first one, and a round
 // passes. What was deleted stays so.
 func TestSimRoundNewer(t *testing.T) {
+	// The read must find the delete in its first round trip, but checksums that differ cost a second one.
+	sim.DisableRule(t, "EqualReads")
+
 	sim.DisableRule(t, "Exchange") // it would bring the delete to the others at once
 	var far atomic.Int64           // how long a message from node 3 takes
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy = i == 3 }, Distance: func(from, _ int) time.Duration {
