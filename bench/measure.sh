@@ -1,9 +1,10 @@
 #!/bin/bash
-# Measures the rates and latencies of the README, and the overload, at one commit and on one machine.
-# It needs Linux, Go, 12 GB of memory and an otherwise idle machine.
+# Measures every figure of RESULTS.md, at one commit and on one machine.
+# It needs Linux, Go, Valkey, Postgres, 12 GB of memory and an otherwise idle machine.
 set -eu -o pipefail
 
-all_parts=(lasting handlers handlers-sizes nine short light kill outage overload-cpu overload-disk tail)
+all_parts=(handlers lasting nine light short client other-calls bulk large-sets hashes redis
+	overload-disk overload-cpu overload-http kill outage host size engine)
 
 usage() {
 	cat >&2 <<EOF
@@ -50,20 +51,22 @@ done
 
 # These flags follow a part's own, and so override them.
 cluster_flags=()
-tail_flags=()
-tail_runs=3
+service_flags=()
+host_flags=()
+engine_flags=()
 needed_gb=30
 if $smoke; then
 	[ "$out" != "$published" ] || fail "-smoke needs -out with another directory"
 	cluster_flags=(-rounds 1 -warm 300ms -time 500ms -keys 2000)
-	tail_flags=(-keys 1000 -rate 100 -idle 200ms -outage 1s -spare 1)
-	tail_runs=1
+	service_flags=(-time 500ms)
+	host_flags=(-rounds 1 -time 100ms -brief 1000)
+	engine_flags=(-rounds 1 -warm 100ms -time 200ms -overwrite 1s -big 8388608)
 	needed_gb=5
 fi
 
 commit=$(git -C "$bench" rev-parse --short=8 HEAD)
-# The published results are exempt, because each part changes them.
-changes=$(git -C "$bench/.." status --porcelain -- . ':!bench/cluster/results')
+# The results and the pages are exempt, because they change as parts finish, and affect no figure.
+changes=$(git -C "$bench/.." status --porcelain -- . ':!bench/cluster/results' ':!*.md')
 if [ -n "$changes" ]; then
 	$smoke || fail $'commit or remove these changes first:\n'"$changes"
 fi
@@ -74,6 +77,8 @@ fi
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
+# Under root, Postgres runs as another user, which must reach its data.
+chmod 711 "$work"
 read -r filesystem free_gb < <(df --output=fstype,avail --block-size=1GB "$work" | tail -n 1)
 [ "$filesystem" != tmpfs ] || fail "$(dirname "$work") is in memory; set TMPDIR to a directory on a disk"
 [ "$free_gb" -ge $needed_gb ] || fail "$(dirname "$work") has $free_gb GB free; set TMPDIR to a directory with $needed_gb GB"
@@ -83,55 +88,110 @@ cpu=$(LC_ALL=C lscpu | sed -n -E 's/^ *(Model name|CPU family|Model): *//p' | pa
 memory=$(awk '/^MemTotal/ { printf "%.0f", $2 / 1048576 }' /proc/meminfo)
 machine="$(nproc) cores of $cpu, $memory GiB, $(uname -s), $filesystem, $(go -C "$bench" env GOVERSION)"
 
-# measure runs the cluster benchmark with the given label and flags. It runs behind the command in wrapper, if any.
+# run starts a program that this script has built. It runs behind the command in wrapper, if any.
 wrapper=()
+run() {
+	TMPDIR=$work "${wrapper[@]}" "$work/$1" "${@:2}"
+}
+
+# measure runs the cluster benchmark with the given label and flags.
 measure() {
-	TMPDIR=$work "${wrapper[@]}" "$work/cluster" -out "$out" -label "$@" "${cluster_flags[@]}"
+	run cluster -out "$out" -label "$@" "${cluster_flags[@]}"
 }
 
 run_part() {
+	local second=(-suite calls -warm 500ms -time 1s)
+	local common=put,get,touch,count,set-add-10,lock
 	case $1 in
-	lasting)
-		measure lasting-main -suite sustained -rounds 3 -systems kvstore,kvstore-cached,etcd -workloads put,get,touch,count
+	handlers)
+		measure handlers -suite handlers -rounds 3 &&
+			measure handlers-10kb -suite handlers -rounds 3 -warm 300ms -time 1s -workloads get,put -value 10000 -keys 1000 \
+				-systems kvstore,kvstore-tls,client,etcd,valkey-primary,valkey-pipelined
 		;;
-	handlers) measure handlers -suite handlers -rounds 3 ;;
-	handlers-sizes)
-		local flags=(-suite handlers -rounds 3 -warm 300ms -time 1s -workloads get,put)
-		measure handlers-10b "${flags[@]}" -value 10 &&
-			measure handlers-10kb "${flags[@]}" -value 10000 -keys 1000
-		;;
+	lasting) measure lasting -suite sustained -rounds 3 -time 30s -systems kvstore,kvstore-cached,etcd -workloads put,get,count ;;
 	nine) measure nine -suite sustained -rounds 3 -systems kvstore -workloads get -nodes 9 -keys 1000000 -memory 16 -time 5s ;;
-	short)
-		measure main -suite calls -warm 500ms -time 1s -systems kvstore,dragonboat,dragonboat-spread,etcd \
-			-workloads put,get,touch,count,set-add-10,lock
+	light) measure light -suite light -keys 20000 -warm 200ms -time 1500ms -workloads get-1000,get-5000,put-1000,put-5000 ;;
+	short) measure short "${second[@]}" -systems kvstore,dragonboat,dragonboat-spread,etcd -workloads "$common" ;;
+	client) measure client "${second[@]}" -systems client,postgres,valkey-primary -workloads "$common" ;;
+	other-calls)
+		measure other-calls -suite calls \
+			-workloads update,update-hot,create,count-hot,lock-shared-8,batch-100,watch-one-100,put-10k,get-10k,put-1m,get-1m
 		;;
-	light) measure light -suite light -keys 20000 -warm 200ms -time 1500ms ;;
-	kill) measure kill -suite failure -systems kvstore,etcd -workloads kill -warm 1s -time 2s ;;
-	outage) measure outage -suite phases -workloads outage -rounds 3 ;;
-	overload-cpu)
-		local flags=(-suite overload -rounds 1 -callers 256)
-		measure overload-cpu "${flags[@]}" -systems kvstore &&
-			measure overload-cpu-limited "${flags[@]}" -systems kvstore -max-calls 1024 &&
-			measure overload-cpu-redis "${flags[@]}" -systems resp-any -max-calls 256 &&
-			rm "$out"/overload-cpu{,-limited,-redis}.svg # These charts are not published.
+	bulk) measure bulk "${second[@]}" -workloads scan,getmany-100,list-100,set-has-1000,group-add-1000 ;;
+	large-sets) measure large-sets -suite calls -workloads count-id,set-add-1000 ;;
+	hashes)
+		measure hashes -suite calls -systems client,valkey-primary \
+			-workloads hash-get-10,hash-set-10,hash-get-1000,hash-set-1000,hash-add-1000,cart
 		;;
+	redis) measure redis -suite redis -time 400ms -workloads "$common" ;;
 	overload-disk)
 		local wrapper=("$bench/cluster/throttled.sh" 10)
 		measure overload-disk -suite overload -rounds 1 -value 8000 -warm 8s -systems kvstore,etcd
 		;;
-	tail) measure_tail | tee "$out/tail.txt" ;;
+	overload-cpu)
+		local flags=(-suite overload -rounds 1 -callers 256 -systems kvstore)
+		measure overload-cpu "${flags[@]}" &&
+			measure overload-cpu-limited "${flags[@]}" -max-calls 1024
+		;;
+	overload-http) measure_http | tee "$out/overload-http.txt" ;;
+	kill) measure kill -suite failure -systems kvstore,etcd -workloads kill -warm 1s -time 2s ;;
+	outage) measure outage -suite phases -workloads outage -rounds 3 ;;
+	host) run host -time 1s -trials '^(idle|busy|service|brief|small)' "${host_flags[@]}" | tee "$out/host.md" ;;
+	size) measure_size | tee "$out/size.txt" ;;
+	engine)
+		run engine -quiet 200ms -time 1s -warm 1s -overwrite 8s \
+			-workloads fill-sync/100B-16,read-uniform/1M,overwrite/1KiB-16 "${engine_flags[@]}" | tee "$out/engine.md"
+		;;
 	*) usage ;;
 	esac
 }
 
-measure_tail() {
-	for run in $(seq $tail_runs); do
-		echo "Run $run:"
-		rm -rf "$work/tail"
-		"$work/large" heavy -dir "$work/tail" -kvctl "$work/kvctl" -keys 1.5e6 -value 1400 -memory 128MiB \
-			-idle 20s -outage 20s -phases 'after|steady|away|lost|join' "${tail_flags[@]}" || return
+measure_http() {
+	local limit
+	for limit in 128 1024 ""; do
+		run service -max-calls "$limit" -time 4s "${service_flags[@]}" || return
 	done
-	rm -rf "$work/tail"
+}
+
+measure_size() {
+	cat >"$work/minimal.go" <<'GO'
+package main
+
+import (
+	"context"
+	"log"
+
+	"example.com/kvstore"
+)
+
+func main() {
+	ctx := context.Background()
+	db, err := kvstore.Open("data", nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+	log.Println(db.Put(ctx, "key", []byte("value")))
+	log.Println(db.Get(ctx, "key"))
+}
+GO
+	# The size is that of a plain build, whereas CI's GOFLAGS strip the program.
+	GOFLAGS='' go build -C "$bench/.." -o "$work/minimal" "$work/minimal.go" &&
+		stat --format='%s bytes' "$work/minimal"
+}
+
+# build compiles the program that a part runs, unless an earlier part needs it too.
+build() {
+	local program=cluster
+	case $1 in
+	size) return ;;
+	host | engine) program=$1 ;;
+	overload-http) program=service ;;
+	esac
+	if [ ! -e "$work/$program" ]; then
+		# CI's GOFLAGS turn off the optimizer for go-redis, which would slow down Valkey's callers.
+		go build -C "$bench/$program" -tags peers,dragonboat -gcflags=github.com/redis/...= -o "$work/$program" .
+	fi
 }
 
 # The record has one line for each finished part.
@@ -142,14 +202,7 @@ mkdir -p "$out"
 is_finished() { grep -qF "$(printf '%s\t' "$1" "$commit" "$machine")" "$record"; }
 
 echo "Building commit $commit on $machine." >&2
-# CI's GOFLAGS turn off the optimizer for go-redis, which would slow down Valkey's callers.
-go build -C "$bench/cluster" -tags peers,dragonboat -gcflags=github.com/redis/...= -o "$work/cluster" .
-if [[ " ${parts[*]} " == *" tail "* ]]; then
-	go build -C "$bench/large" -o "$work/large" .
-	go build -C "$bench/../cmd/kvctl" -o "$work/kvctl" .
-fi
-
-status=0
+pending=()
 for part in "${parts[@]}"; do
 	if $resume && is_finished "$part"; then
 		continue
@@ -158,6 +211,12 @@ for part in "${parts[@]}"; do
 		echo "SKIPPED $part: it needs root, and the blkio controller of cgroups version 1." >&2
 		continue
 	fi
+	build "$part"
+	pending+=("$part")
+done
+
+status=0
+for part in "${pending[@]}"; do
 	echo "Measuring $part." >&2
 	sed -i "/^$part\t/d" "$record"
 	began=$SECONDS
