@@ -82,6 +82,10 @@ type Copy struct {
 // The error is nil if all copies are intact and the set is complete. Otherwise it wraps kvstore.ErrDataLoss if
 // there are Gaps, and the errors that Restore would return for the directories. The returned Set is valid even if
 // there is an error.
+//
+// A node that is in the set twice counts once, and a proxy or a joining node not at all. A copy from before a change of
+// members counts only for the partitions that its node still owns, according to the newest copy. A copy that was made
+// before its node had recovered from damage fails the check, even if it is the only one.
 func Check(backupDirs []string, o *Options) (Set, error) {
 	if len(backupDirs) == 0 {
 		return Set{}, errs.Invalidf("name at least one directory to check")

@@ -34,6 +34,11 @@ import (
 // sets the region, Amazon S3 is asked for the bucket's region. For other servers, the region defaults to the
 // profile's region or us-east-1. Amazon's dual-stack hosts are used only if the endpoint names such a host, or
 // $AWS_USE_DUALSTACK_ENDPOINT is true.
+//
+// With $AWS_IGNORE_CONFIGURED_ENDPOINT_URLS set to true, only the URL can name an endpoint. Roles are assumed at the
+// STS endpoint of the bucket's provider, unless $AWS_ENDPOINT_URL_STS is set. A credential_process runs through the
+// shell. In an image without one, the command can use quotes, but not variables or pipes. On Linux, $SSL_CERT_FILE sets
+// the trusted CAs for the whole process.
 func Open(address string) (*Bucket, error) {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "s3" || u.User != nil || u.Port() != "" || u.Fragment != "" ||

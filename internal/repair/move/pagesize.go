@@ -29,6 +29,9 @@ var baseLimits = replica.PullLimits{PageBytes: basePageBytes, WindowBytes: baseW
 
 // limitsForMemory returns the limits of a node that serves the given number of receivers, or receives itself. Large
 // windows share three quarters of the sixteenth of memoryBytes that the engine leaves to the network.
+//
+// With one receiver, pages have 768 KiB up to a budget of 64 MiB, 3 MiB at 256 MiB, and 12 MiB from 1 GiB on. The
+// window has 4 MiB at a budget of 16 MiB, 12 MiB from 64 to 256 MiB, and 48 MiB from 1 GiB on.
 func limitsForMemory(memoryBytes int64, receivers int) replica.PullLimits {
 	shared := uint64(memoryBytes) / 64 * 3 / uint64(receivers)
 	page := min(max(shared/minPagesInFlight, basePageBytes), largestPageBytes)
