@@ -8,7 +8,8 @@
 //
 // Spans never contain values, and contain keys only with WithKeys. Because error messages may quote keys or values,
 // a span records only the kind of error. A missing key, a failed condition and an error returned by an Update
-// callback are normal results, and are not recorded as errors. A panic in an Update is recorded as an error.
+// callback are normal results, and are not recorded as errors. A panic in an Update is recorded as an error. The
+// attribute error.type has the kind of error, such as "timeout".
 package kvotel
 
 import (
