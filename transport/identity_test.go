@@ -68,18 +68,59 @@ func TestIdentityVersions(t *testing.T) {
 }
 
 func TestRefusalNamesTheSideToUpgrade(t *testing.T) {
-	current := Identity{Node: "new", Features: 0xf8, Release: 10_000}
+	current := Identity{Node: "new", Features: 0xf8, Release: 11_000}
 	for _, old := range []Identity{
-		{Node: "old", Features: 0x08},
 		{Node: "old", Features: 0x08, Release: 10_000},
+		{Node: "old", Features: 0x08, Release: 11_000},
 	} {
 		_, err := current.Version(old)
 		require.ErrorContains(t, err, `upgrade the node "old"`)
 		_, err = old.Version(current)
 		require.ErrorContains(t, err, `upgrade the node "old"`)
 	}
-	_, err := current.Version(Identity{Node: "last release", Features: 0xf8})
+	_, err := current.Version(Identity{Node: "last release", Features: 0xf8, Release: 10_000})
 	require.NoError(t, err)
+}
+
+func TestHandshakeRefusesOnlyNodesThatAreTooOld(t *testing.T) {
+	node := func(name string, release uint32) *Config {
+		return &Config{Identity: func() Identity { return Identity{Node: name, Release: release} }, Clients: Clients{Open: true}}
+	}
+	client := func(release uint32) *Config {
+		return &Config{Identity: func() Identity { return Identity{Release: release} }, AsClient: true}
+	}
+	for name, c := range map[string]struct {
+		dialer, acceptor *Config
+		refused          bool
+	}{
+		"a node dials 0.9.0":    {node("new", 11_000), node("old", 0), true},
+		"0.9.0 dials a node":    {node("old", 0), node("new", 11_000), true},
+		"a client dials 0.9.0":  {client(11_000), node("old", 0), true},
+		"a client of 0.9.0":     {client(0), node("new", 11_000), false},
+		"a node dials 0.10.0":   {node("new", 11_000), node("last", 10_000), false},
+		"0.10.0 dials a node":   {node("last", 10_000), node("new", 11_000), false},
+		"a client dials 0.10.0": {client(11_000), node("last", 10_000), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			here, there := net.Pipe()
+			accepted := make(chan error, 1)
+			go func() {
+				defer there.Close()
+				_, err := handshake(there, c.acceptor, false)
+				accepted <- err
+			}()
+			_, dialErr := handshake(here, c.dialer, true)
+			here.Close()
+			for _, err := range []error{dialErr, <-accepted} {
+				if !c.refused {
+					require.NoError(t, err)
+					continue
+				}
+				require.ErrorIs(t, err, ErrVersion)
+				require.ErrorContains(t, err, `the node "old" runs release 0.9.0 or older; upgrade all nodes from 0.9.0 to 0.10.0 first`)
+			}
+		})
+	}
 }
 
 func TestSideBelowALaterMinimumSaysToUpgradeItself(t *testing.T) {

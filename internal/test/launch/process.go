@@ -26,6 +26,8 @@ type Process struct {
 	*os.Process
 	In  io.WriteCloser
 	Out io.Reader
+	// LogFile is the path of the file that receives the standard error.
+	LogFile string
 	// Wait waits for the process to exit and returns its exit error. It may be called more than once.
 	Wait func() error
 }
@@ -41,7 +43,7 @@ func Start(t testing.TB, name string, cmd *exec.Cmd) *Process {
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
 	require.NoError(t, errors.Join(inErr, outErr, cmd.Start()))
-	p := &Process{Process: cmd.Process, In: in, Out: out, Wait: sync.OnceValue(cmd.Wait)}
+	p := &Process{Process: cmd.Process, In: in, Out: out, LogFile: log.Name(), Wait: sync.OnceValue(cmd.Wait)}
 	t.Cleanup(func() {
 		p.Kill()
 		output, err := os.ReadFile(log.Name())
