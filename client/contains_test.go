@@ -43,7 +43,7 @@ func TestContainsDoesNotFetchTheSet(t *testing.T) {
 		}
 		require.Less(t, sent.Load(), int64(5000))
 
-		// In the remaining cases the client gets the item, as it always does from an old node.
+		// In the remaining cases the client gets the item.
 		requireContains(false, cl.Set("set"), strings.Repeat("x", 1<<20))
 		requireContains(false, cl.Set("absent"), "")
 		require.NoError(t, db.Map("map").Set("field").Add(ctx, "a"))

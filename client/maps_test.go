@@ -95,7 +95,7 @@ func TestAddingToAFieldReturnsOnlyItsSum(t *testing.T) {
 	})
 }
 
-// In these cases the client gets the whole item, as it always does from an old node.
+// In these cases the client gets the whole item.
 func TestFieldOfAnUnusualValue(t *testing.T) {
 	runWithLargeMap(t, func(db *kvstore.DB, cl *client.Client, _ *atomic.Int64) {
 		whole, err := db.Map("map").State(ctx)

@@ -118,7 +118,7 @@ func (c *Cluster) openDialer(security *tls.Config) (*transport.Mux, error) {
 	})
 }
 
-// A pingCall is a pending health probe, which nodes of every version answer.
+// A pingCall is a pending health probe.
 type pingCall struct {
 	peer     *transport.Peer
 	deadline time.Time

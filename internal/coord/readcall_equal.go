@@ -38,7 +38,7 @@ func (c *readCall) askFirstTargetsUnlessEqual(count, comparing int) {
 	offer := c.encodeOffer(comparing)
 	for range count - 1 {
 		i := c.claimNextTarget()
-		if offer != nil && i > 0 && i < comparing && c.targets[i].ComparesChecksums() && !c.needsLatencySample(i) {
+		if offer != nil && i > 0 && i < comparing && !c.needsLatencySample(i) {
 			c.askTarget(i, offer)
 		} else {
 			c.askTarget(i, nil)

@@ -39,8 +39,7 @@ type fullComparison struct {
 // verifyLoop compares all records, however old, with each peer once a day. This detects data that a disk has lost,
 // which the checksums computed at write time cannot. It is a separate loop because a full comparison may take days.
 //
-// A comparison reads and repairs both nodes, so only the one with the lower UID starts it. That leaves out no pair in
-// a mixed cluster, because releases up to 0.7 start a comparison with every peer.
+// A comparison reads and repairs both nodes, so only the one with the lower UID starts it.
 func (r *Repair) verifyLoop() {
 	all := map[uint64]*fullComparison{}
 	draw := r.store.Self.Rand(run.MixBits(r.store.Self.Actor))

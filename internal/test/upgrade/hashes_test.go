@@ -12,8 +12,7 @@ import (
 )
 
 // testHashes checks that GC horizons advance and the read digests of a large set match, whichever version most
-// members run. Versions up to 0.5.0 include the values of causal records in their hashes, and later versions do
-// not.
+// members run.
 func testHashes(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	startAll(t, nodes, before)

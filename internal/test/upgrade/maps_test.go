@@ -48,7 +48,7 @@ func testMaps(t *testing.T, before, after build) {
 		require.Equal(t, fromOld.Value, fromNew.Value)
 	}
 
-	// A new node answers with one field of a large map, and an old node with the whole map.
+	// Nodes of both versions answer with one field of a large map.
 	require.NoError(t, viaNew.Map("large").Put(ctx, "padding", make([]byte, 10_000)))
 	for i, c := range []*client.Client{viaOld, viaNew, viaOld} {
 		sum, err := c.Map("large").Counter("sum").AddAndGet(ctx, 1)
