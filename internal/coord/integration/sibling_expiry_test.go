@@ -84,6 +84,28 @@ func TestSimCausalUpdateRenewsNoValueThatExpiresMeanwhile(t *testing.T) {
 	})
 }
 
+// A sibling expires during every run of the function, but no other call writes the key.
+func TestSimSiblingsThatExpireInTurnDoNotFailACausalUpdate(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		const gap = 100 * time.Millisecond
+		first := time.Now().Add(time.Second)
+		for i := range time.Duration(20) {
+			_, err := db(c, 0).Put(ctx, "key", []byte("old"), kvstore.Replaces(kvstore.Version{}), kvstore.ExpiresAt(first.Add(i*gap)))
+			require.NoError(t, err)
+		}
+		time.Sleep(time.Until(first) - gap/2)
+		runs := 0
+		_, err := db(c, 0).Update(ctx, "key", func(kvstore.Item) ([]byte, error) {
+			runs++
+			time.Sleep(gap)
+			return []byte("new"), nil
+		}, kvstore.One)
+		require.NoError(t, err)
+		require.LessOrEqual(t, runs, 2)
+		get(t, db(c, 0), "key", "new")
+	})
+}
+
 // A Touch merges the siblings of a counter. Its node's clock is behind that of a read which has left one of them out.
 func TestSimTouchRenewsNoSiblingThatAReadLeftOut(t *testing.T) {
 	for name, read := range readsOfKey {
