@@ -1,8 +1,8 @@
 package gateway
 
 import (
-	"bytes"
-	"encoding/json"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"net/url"
 
@@ -66,18 +66,28 @@ type batchKey struct {
 	name  report.Text
 }
 
-func (k *batchKey) UnmarshalJSON(b []byte) error {
-	if !bytes.HasPrefix(b, []byte("{")) {
-		return k.name.UnmarshalJSON(b)
+func (k *batchKey) UnmarshalJSONFrom(d *jsontext.Decoder) error {
+	if d.PeekKind() != '{' {
+		return json.UnmarshalDecode(d, &k.name)
 	}
-	var named struct{ Group, Key *report.Text }
-	if strictDecoder(b).Decode(&named) != nil {
-		return json.Unmarshal(b, &k.name)
+	var object struct {
+		Group, Key optional[*report.Text]
+		Base64     optional[[]byte]
 	}
-	if named.Key == nil {
+	if err := json.UnmarshalDecode(d, &object); err != nil {
+		return err
+	}
+	if object.Base64.given {
+		if object.Base64.value == nil || object.Group.given || object.Key.given {
+			return errNotText
+		}
+		k.name = report.Text(object.Base64.value)
+		return nil
+	}
+	if object.Key.value == nil {
 		return errors.New(`give a "key"`)
 	}
-	k.group = named.Group
-	k.name = *named.Key
+	k.group = object.Group.value
+	k.name = *object.Key.value
 	return nil
 }
