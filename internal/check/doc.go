@@ -5,16 +5,14 @@
 //	QuorumMonotonicityViolations  K2  calls with overlapping quorums never go back to an older version (I4)
 //	SessionViolations             K3  the calls of one session never go back, at any consistency level
 //	LinearizabilityViolations     K4  a key with one writer behaves like a linearizable register
-//	ConvergenceViolations         K5  after faults, a key's owners agree (I3) and no other node stores it
 //	IntegrityViolations           K6  every value read was written to that key, and a version identifies
 //	                                  one write
 //	RejectedWriteViolations       K7  a write that was reported as not applied is never read
-//	LivenessViolations            K8  calls succeed in time, limits hold, and the planned faults occurred
 //	CRDTViolations                K9  counters, sets and registers reflect their mutations
 //	ConditionalWriteViolations    K10 a conditional write succeeds only if its condition may have held, and
 //	                                  a Touch only if there may have been a value
-//	WatchViolations               K11 a watch reports only written values, never goes back, and is up to
-//	                                  date when it says so
+//
+// K5, K8 and K11, which kvtest does not run, are in internal/test/clustercheck.
 //
 // A write is either plain (last writer wins) or causal, in which case it names the version that it replaces. A
 // value with a TTL must be present until its earliest possible expiry, and absent after its latest.

@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -102,7 +103,7 @@ func frozen(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 			_, _ = c.Node(0).Get(ctx, "k")
 			time.Sleep(10 * time.Millisecond)
 		}
-		return check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
+		return clustercheck.LivenessViolations(c.History(), clustercheck.LivenessRequirements{Phases: []clustercheck.LivenessPhase{
 			{Name: "one node frozen", From: start, To: c.Now(), MinSuccessRate: 1, MaxLatency: 300 * time.Millisecond, Quantile: 1}}})
 	})
 }
@@ -149,7 +150,7 @@ func ownersFillUp(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 			_, _ = c.Node(1).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 			time.Sleep(100 * time.Millisecond)
 		}
-		found = check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one volume full", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		found = clustercheck.LivenessViolations(c.History(), clustercheck.LivenessRequirements{Phases: []clustercheck.LivenessPhase{{Name: "one volume full", From: start, To: c.Now(), MinSuccessRate: 1}}})
 		one.Full.Store(true)
 		two.Full.Store(true)
 		var b kvstore.Batch
@@ -174,7 +175,7 @@ func blindWriters(t *testing.T, seed uint64, set func(*kvstore.Options)) []check
 		}
 		it, err := c.Node(0).Get(ctx, "k")
 		require.NoError(c.T, err)
-		return check.LivenessViolations(nil, check.LivenessRequirements{Peaks: []check.PeakAndLimit{{Name: "siblings", Value: int64(len(it.Siblings())), Limit: kvstore.MaxSiblings}}})
+		return clustercheck.LivenessViolations(nil, clustercheck.LivenessRequirements{Peaks: []clustercheck.PeakAndLimit{{Name: "siblings", Value: int64(len(it.Siblings())), Limit: kvstore.MaxSiblings}}})
 	})
 }
 

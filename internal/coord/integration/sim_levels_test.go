@@ -17,6 +17,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -354,7 +355,7 @@ func TestSimTwoDataCentres(t *testing.T) {
 				}
 			}
 		}
-		require.Empty(c.T, sim.ConvergenceViolations(c, check.Exchanged))
+		require.Empty(c.T, sim.ConvergenceViolations(c, clustercheck.Exchanged))
 	})
 }
 

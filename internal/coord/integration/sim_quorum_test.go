@@ -15,6 +15,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -272,10 +273,10 @@ func staleOwner(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 			require.NoError(c.T, err)
 			require.True(c.T, it.Found())
 		}
-		reads := check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "reads", From: start, To: c.Now(), MinCalls: keys, MinSuccessRate: 1, MaxLatency: 50 * time.Millisecond, Quantile: 1}}}
+		reads := clustercheck.LivenessRequirements{Phases: []clustercheck.LivenessPhase{{Name: "reads", From: start, To: c.Now(), MinCalls: keys, MinSuccessRate: 1, MaxLatency: 50 * time.Millisecond, Quantile: 1}}}
 		c.SlowDisk(2, 0)
 		time.Sleep(5 * time.Second)
-		return append(check.LivenessViolations(c.History(), reads), sim.ConvergenceViolations(c, check.Exchanged)...)
+		return append(clustercheck.LivenessViolations(c.History(), reads), sim.ConvergenceViolations(c, clustercheck.Exchanged)...)
 	})
 }
 
@@ -321,7 +322,7 @@ func TestSimReadRepair(t *testing.T) {
 					}
 					require.Equal(c.T, uint64(keys), c.Node(reader).DB().Metrics().WriteBacks-before)
 					time.Sleep(time.Second)
-					require.Empty(c.T, sim.ConvergenceViolations(c, check.Exchanged))
+					require.Empty(c.T, sim.ConvergenceViolations(c, clustercheck.Exchanged))
 					for i := range keys { // there is nothing left to repair
 						_, err := c.Node(reader).Get(ctx, fmt.Sprint("key", i), level)
 						require.NoError(c.T, err)
@@ -361,7 +362,7 @@ func TestSimReadRepairUnderWay(t *testing.T) {
 				time.Sleep(5 * time.Second)
 				require.Greater(c.T, node.Metrics().WriteBacks-repaired, uint64(keys/2))
 				require.Less(c.T, c.Node(behind).DB().Metrics().Engine.LogBytes-logged, uint64(keys*size*5/4))
-				require.Empty(c.T, sim.ConvergenceViolations(c, check.Exchanged))
+				require.Empty(c.T, sim.ConvergenceViolations(c, clustercheck.Exchanged))
 			})
 		})
 	}

@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -47,8 +48,8 @@ func queued(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 		require.NoError(c.T, err)
 		done := int64(len(it.Siblings()) - 1)
 		require.Positive(c.T, done)
-		return check.LivenessViolations(nil, check.LivenessRequirements{
-			Peaks: []check.PeakAndLimit{{Name: "writes done", Value: done, Limit: 4}},
+		return clustercheck.LivenessViolations(nil, clustercheck.LivenessRequirements{
+			Peaks: []clustercheck.PeakAndLimit{{Name: "writes done", Value: done, Limit: 4}},
 		})
 	})
 }

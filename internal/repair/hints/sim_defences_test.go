@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -72,7 +73,7 @@ func missed(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 		}
 		c.Settle()
 		time.Sleep(time.Minute)
-		return sim.ConvergenceViolations(c, check.Exchanged)
+		return sim.ConvergenceViolations(c, clustercheck.Exchanged)
 	})
 }
 
@@ -96,7 +97,7 @@ func hintOrder(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 		c.Restart(3)
 		c.Settle()
 		time.Sleep(time.Minute)
-		return sim.ConvergenceViolations(c, check.Exchanged)
+		return sim.ConvergenceViolations(c, clustercheck.Exchanged)
 	})
 }
 
@@ -117,7 +118,7 @@ func hintLoss(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		c.Restart(2)
 		c.Settle()
 		time.Sleep(5 * time.Minute)
-		return sim.ConvergenceViolations(c, check.Exchanged)
+		return sim.ConvergenceViolations(c, clustercheck.Exchanged)
 	})
 }
 
@@ -147,6 +148,6 @@ func hintRace(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		c.Heal()
 		c.Settle()
 		time.Sleep(time.Minute)
-		return sim.ConvergenceViolations(c, check.Exchanged)
+		return sim.ConvergenceViolations(c, clustercheck.Exchanged)
 	})
 }

@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -45,7 +46,7 @@ func behind(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		missWrites(c, 3, 50)
 		time.Sleep(2 * time.Minute)
-		return sim.ConvergenceViolations(c, check.Exchanged)
+		return sim.ConvergenceViolations(c, clustercheck.Exchanged)
 	})
 }
 
@@ -89,7 +90,7 @@ func awhileAway(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 		c.Settle()
 		time.Sleep(sim.TwoRounds)
 		sim.CompactAndCountTombstones(c)
-		return append(sim.ConvergenceViolations(c, check.Purged), c.Violations()...)
+		return append(sim.ConvergenceViolations(c, clustercheck.Purged), c.Violations()...)
 	})
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -100,7 +100,7 @@ func TestSimTombstonesGo(t *testing.T) {
 				for i := range 100 {
 					sim.RequireTestValue(c, i%nodes, fmt.Sprint("kept", i), i, kvstore.All)
 				}
-				require.Empty(c.T, sim.ConvergenceViolations(c, check.Purged))
+				require.Empty(c.T, sim.ConvergenceViolations(c, clustercheck.Purged))
 			})
 		})
 	}
@@ -195,7 +195,7 @@ func TestSimAwayForAYear(t *testing.T) {
 		for i := 9; i < days; i += 10 {
 			sim.RequireTestValue(c, i%3, fmt.Sprint("written", i), i, kvstore.All)
 		}
-		require.Empty(c.T, sim.ConvergenceViolations(c, check.Purged))
+		require.Empty(c.T, sim.ConvergenceViolations(c, clustercheck.Purged))
 	})
 }
 
@@ -388,7 +388,7 @@ func TestSimStormHorizon(t *testing.T) {
 				require.Less(c.T, c.Now()-start, 10*time.Minute)
 			}
 			sim.AwaitConvergence(c, 2*time.Minute)
-			require.Empty(c.T, sim.ConvergenceViolations(c, check.Purged))
+			require.Empty(c.T, sim.ConvergenceViolations(c, clustercheck.Purged))
 			c.Check()
 		})
 	})

@@ -18,7 +18,7 @@ var (
 // isSystemPackage reports whether the directory contains whole-system tests, which a plain "go test ./..." omits.
 func isSystemPackage(dir string) bool {
 	if name, ok := strings.CutPrefix(dir, "internal/test/"); ok {
-		return !slices.Contains([]string{"archtest", "effort", "launch", "nodetest/probe", "sim"}, name)
+		return !slices.Contains([]string{"archtest", "clustercheck", "effort", "launch", "nodetest/probe", "sim"}, name)
 	}
 	return dir == "deploy/test" || dir == "contrib/resp/internal/defaults" || path.Base(dir) == "integration"
 }

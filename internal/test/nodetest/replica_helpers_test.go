@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -20,7 +20,7 @@ func TestMissedWriteIsSeenUntilItArrives(t *testing.T) {
 		sim.AwaitConvergence(c, time.Minute)
 		c.Partition([]int{0, 1}, []int{2})
 		sim.PutTestValue(c, 0, "key", 2)
-		require.NotEmpty(t, sim.ConvergenceViolations(c, check.Exchanged))
+		require.NotEmpty(t, sim.ConvergenceViolations(c, clustercheck.Exchanged))
 		require.Equal(t, 1, sim.CountStaleKeys(c, 2, map[string]int{"key": 2}))
 		c.Heal()
 		sim.AwaitConvergence(c, time.Minute)

@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -91,7 +92,7 @@ func clockJump(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 		for id := 2; id < 10; id++ {
 			_, _ = c.Node(id%2).Put(ctx, "k", check.NewTestValue("k", id, 80))
 		}
-		return check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one clock ahead", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		return clustercheck.LivenessViolations(c.History(), clustercheck.LivenessRequirements{Phases: []clustercheck.LivenessPhase{{Name: "one clock ahead", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 
@@ -106,7 +107,7 @@ func wrongClock(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 			_, _ = c.Node(2).Put(ctx, "k", check.NewTestValue("k", id, 80))
 			_, _ = c.Node(2).Get(ctx, "k")
 		}
-		return check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one clock wrong", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		return clustercheck.LivenessViolations(c.History(), clustercheck.LivenessRequirements{Phases: []clustercheck.LivenessPhase{{Name: "one clock wrong", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 
@@ -123,7 +124,7 @@ func clocksPutRight(t *testing.T, seed uint64, set func(*kvstore.Options)) []che
 			_, _ = c.Node(id%3).Put(ctx, "k", check.NewTestValue("k", 1+id, 80))
 			_, _ = c.Node(id%3).Get(ctx, "k")
 		}
-		return check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "clocks put right", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		return clustercheck.LivenessViolations(c.History(), clustercheck.LivenessRequirements{Phases: []clustercheck.LivenessPhase{{Name: "clocks put right", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -40,13 +41,13 @@ func TestSimMixed(t *testing.T) {
 		}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			c.Ready()
-			var phases []check.LivenessPhase
+			var phases []clustercheck.LivenessPhase
 			w := &sim.RandomClients{C: c, Keys: 3 + int(seed%20), SingleWriterKeys: true}
 			for i := range c.Nodes() {
 				w.Nodes = append(w.Nodes, i)
 			}
 			// stay has n clients call while something happens.
-			stay := func(n int, think time.Duration, p check.LivenessPhase, happens func()) {
+			stay := func(n int, think time.Duration, p clustercheck.LivenessPhase, happens func()) {
 				w.ThinkTime, p.From = think, c.Now()
 				w.Start(n)
 				defer w.Stop()
@@ -57,17 +58,17 @@ func TestSimMixed(t *testing.T) {
 			}
 			// Where one message in 20 is lost some calls take most of a second, and a
 			// quarter of them have less.
-			still := check.LivenessPhase{Name: "quiet", MinCalls: 20, MinSuccessRate: 0.75, MaxLatency: time.Second, Quantile: 0.95}
+			still := clustercheck.LivenessPhase{Name: "quiet", MinCalls: 20, MinSuccessRate: 0.75, MaxLatency: time.Second, Quantile: 0.95}
 			think := []time.Duration{5 * time.Millisecond, 50 * time.Millisecond}[seed%2]
 			for range storms {
-				stay(4+int(seed%5), think, check.LivenessPhase{Name: "storm", MinCalls: 20, MinSuccessRate: 0.02}, func() {
+				stay(4+int(seed%5), think, clustercheck.LivenessPhase{Name: "storm", MinCalls: 20, MinSuccessRate: 0.02}, func() {
 					c.Storm(storm)
 				})
 				c.Settle()
 				time.Sleep(sim.MaxRedialTime)
 				stay(2, 2*time.Second, still, func() { time.Sleep(quiet) })
 			}
-			sim.ReportViolations(c, check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: phases}))
+			sim.ReportViolations(c, clustercheck.LivenessViolations(c.History(), clustercheck.LivenessRequirements{Phases: phases}))
 			sim.AwaitDataRecovered(c, 2*time.Minute)
 			sim.AwaitConvergence(c, 2*time.Minute) // before Check reads, which repairs
 			sim.RepairUntilMerkleTreesAgree(c)
@@ -76,7 +77,7 @@ func TestSimMixed(t *testing.T) {
 		})
 	})
 	if tally.seeds >= 40 {
-		for _, v := range check.LivenessViolations(nil, check.LivenessRequirements{RequiredEvents: tally.sometimes()}) {
+		for _, v := range clustercheck.LivenessViolations(nil, clustercheck.LivenessRequirements{RequiredEvents: tally.sometimes()}) {
 			t.Error(v)
 		}
 		for name, least := range map[string]float64{"storm": 0.5, "quiet": 0.95} {
@@ -98,7 +99,7 @@ type tally struct {
 	calls, ok                                  map[string]float64 // by the name of the phase
 }
 
-func (s *tally) add(c *kvtest.Cluster, phases []check.LivenessPhase) {
+func (s *tally) add(c *kvtest.Cluster, phases []clustercheck.LivenessPhase) {
 	if s.seeds++; s.seeds == 1 {
 		s.faults, s.calls, s.ok = map[string]uint64{}, map[string]float64{}, map[string]float64{}
 		for _, fault := range []string{"crash", "lost disk", "stop", "flapping", "partition", "one-way cut", "skew", "drift", "slow disk", "blackout", "freeze"} {

@@ -17,6 +17,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -74,7 +75,7 @@ func TestSimDoomstone(t *testing.T) {
 				if order[2] != "create" {
 					time.Sleep(sim.TwoRounds)
 				}
-				require.Empty(c.T, sim.ConvergenceViolations(c, check.Exchanged))
+				require.Empty(c.T, sim.ConvergenceViolations(c, clustercheck.Exchanged))
 			})
 		})
 	}
@@ -338,7 +339,7 @@ func herd(t *testing.T, seed uint64, nodes, clients int) {
 			first-start, len(p99), p99[max(len(p99)*99/100-1, 0)], background, bound)
 		require.NotZero(c.T, background)
 		require.Less(c.T, background, bound)
-		sim.ReportViolations(c, check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
+		sim.ReportViolations(c, clustercheck.LivenessViolations(c.History(), clustercheck.LivenessRequirements{Phases: []clustercheck.LivenessPhase{
 			{Name: "10 s after the start", From: start, To: start + 10*time.Second, MinCalls: 100, MinSuccessRate: 0.01},
 			{Name: "a minute after", From: start + time.Minute, To: start + 69*time.Second, MinCalls: 100, MinSuccessRate: 0.98, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 		}}))
@@ -456,11 +457,11 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 	c.T.Logf("load %.2f, with hints %.2f; %d hints yielded; %d calls, %d attempts, and %d by the nodes; goodput %.2f before, %.2f while one log is slow, %.2f after",
 		offered, hinting, yielded, calls, attempts.Load(), own, before, during, after)
 	require.InDelta(c.T, 0.8, offered, 0.08)
-	found = check.LivenessViolations(c.History(), check.LivenessRequirements{
-		Phases: []check.LivenessPhase{
+	found = clustercheck.LivenessViolations(c.History(), clustercheck.LivenessRequirements{
+		Phases: []clustercheck.LivenessPhase{
 			{Name: "after", From: well + 30*time.Second, To: well + 39*time.Second, MinCalls: 1000, MinSuccessRate: 0.99, MaxLatency: 200 * time.Millisecond, Quantile: 0.99},
 		},
-		Peaks: []check.PeakAndLimit{
+		Peaks: []clustercheck.PeakAndLimit{
 			{Name: "attempts", Value: attempts.Load(), Limit: most()},
 			{Name: "attempts of the nodes themselves", Value: int64(own), Limit: int64(calls / 10)},
 			{Name: "spare reads", Value: int64(spare), Limit: int64(calls / 20)},
@@ -528,7 +529,7 @@ func TestSimRetryStormApart(t *testing.T) {
 			well := c.Now()
 			time.Sleep(15 * time.Second)
 			leave()
-			sim.ReportViolations(c, check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
+			sim.ReportViolations(c, clustercheck.LivenessViolations(c.History(), clustercheck.LivenessRequirements{Phases: []clustercheck.LivenessPhase{
 				{Name: "before", From: 0, To: slow, MinCalls: 100, MinSuccessRate: 0.99, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 				{Name: "after", From: well + 5*time.Second, To: well + 14*time.Second, MinCalls: 100, MinSuccessRate: 0.99, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 			}}))

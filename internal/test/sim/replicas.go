@@ -9,12 +9,13 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 )
 
 // LocalRecords returns a node's local records by key.
-func LocalRecords(c *kvtest.Cluster, node int) map[string]check.StoredRecord {
+func LocalRecords(c *kvtest.Cluster, node int) map[string]clustercheck.StoredRecord {
 	c.T.Helper()
 	all, err := probe.LocalRecords(c.Node(node).DB())
 	require.NoError(c.T, err)
@@ -22,10 +23,10 @@ func LocalRecords(c *kvtest.Cluster, node int) map[string]check.StoredRecord {
 }
 
 // CollectNodeContents returns the local records and the number of pending hints of each running node.
-func CollectNodeContents(c *kvtest.Cluster) (all []check.NodeContents) {
+func CollectNodeContents(c *kvtest.Cluster) (all []clustercheck.NodeContents) {
 	c.T.Helper()
 	for _, n := range c.Running() {
-		r := check.NodeContents{Node: n.ID(), Held: LocalRecords(c, n.Index)}
+		r := clustercheck.NodeContents{Node: n.ID(), Held: LocalRecords(c, n.Index)}
 		s, err := n.DB().Status(ctx)
 		require.NoError(c.T, err)
 		for _, m := range s.Members {
@@ -38,9 +39,9 @@ func CollectNodeContents(c *kvtest.Cluster) (all []check.NodeContents) {
 }
 
 // ConvergenceViolations runs the convergence checker on the running nodes and returns the violations.
-func ConvergenceViolations(c *kvtest.Cluster, after check.RepairStage) []check.Violation {
+func ConvergenceViolations(c *kvtest.Cluster, after clustercheck.RepairStage) []check.Violation {
 	c.T.Helper()
-	return check.ConvergenceViolations(CollectNodeContents(c), OwnerIDsFunc(c), after)
+	return clustercheck.ConvergenceViolations(CollectNodeContents(c), OwnerIDsFunc(c), after)
 }
 
 // RequireSameRecords asserts that nodes a and b store identical records.
@@ -148,7 +149,7 @@ func CountNodesWithValue(c *kvtest.Cluster, key string, value []byte) (n int) {
 func CountDivergedKeys(c *kvtest.Cluster) int {
 	c.T.Helper()
 	keys := map[string]bool{}
-	for _, v := range ConvergenceViolations(c, check.Exchanged) {
+	for _, v := range ConvergenceViolations(c, clustercheck.Exchanged) {
 		if v.Op.Key != "" {
 			keys[v.Op.Key] = true
 		}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 )
@@ -122,7 +122,7 @@ func AwaitConvergence(c *kvtest.Cluster, timeout time.Duration) (elapsed time.Du
 	c.T.Helper()
 	start := c.Now()
 	for {
-		violations := ConvergenceViolations(c, check.Exchanged)
+		violations := ConvergenceViolations(c, clustercheck.Exchanged)
 		if len(violations) == 0 {
 			return c.Now() - start
 		}

@@ -17,7 +17,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/invariants"
-	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/effort"
 	simtest "example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -190,7 +190,7 @@ func (d *day) relieve() {
 func (d *day) judgeConvergence() {
 	for pause := time.Second; ; pause *= 2 {
 		time.Sleep(pause)
-		differences := simtest.ConvergenceViolations(d.Cluster, check.Exchanged)
+		differences := simtest.ConvergenceViolations(d.Cluster, clustercheck.Exchanged)
 		if len(differences) == 0 {
 			return
 		}

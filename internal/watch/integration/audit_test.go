@@ -13,10 +13,11 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/kvtest"
 )
 
-// An audit runs watch consumers with heartbeats, and verifies their events with check.WatchViolations.
+// An audit runs watch consumers with heartbeats, and verifies their events with clustercheck.WatchViolations.
 type audit struct {
 	origin  time.Time // time zero of the history's clock
 	ctx     context.Context
@@ -32,7 +33,7 @@ type consumer struct {
 	option kvstore.WatchOption
 	// pause, if set, is called after each event.
 	pause  func()
-	steps  []check.WatchEvent
+	steps  []clustercheck.WatchEvent
 	asOf   time.Duration
 	stales int
 	cause  error // the cause of the last Stale event
@@ -57,7 +58,7 @@ func (a *audit) start(u *consumer, places ...kvstore.Watcher) {
 	a.running.Go(func() {
 		var cursor kvstore.WatchCursor
 		for i := 0; a.ctx.Err() == nil; i++ {
-			a.note(u, check.WatchEvent{Kind: check.Began})
+			a.note(u, clustercheck.WatchEvent{Kind: clustercheck.Began})
 			for e, err := range places[i%len(places)].Watch(a.ctx, u.option, cursor, kvstore.Heartbeat) {
 				if err != nil {
 					if !errors.Is(err, context.Canceled) && !errors.Is(err, kvstore.ErrClosed) {
@@ -76,13 +77,13 @@ func (a *audit) start(u *consumer, places ...kvstore.Watcher) {
 func (a *audit) take(u *consumer, e kvstore.Event) {
 	switch e.Kind {
 	case kvstore.Stored:
-		a.note(u, check.WatchEvent{Kind: check.Stored, Key: e.Key, Value: e.Value, Version: e.Version.Clock().Max()})
+		a.note(u, clustercheck.WatchEvent{Kind: clustercheck.Stored, Key: e.Key, Value: e.Value, Version: e.Version.Clock().Max()})
 	case kvstore.Deleted, kvstore.Expired:
-		a.note(u, check.WatchEvent{Kind: check.Gone, Key: e.Key})
+		a.note(u, clustercheck.WatchEvent{Kind: clustercheck.Gone, Key: e.Key})
 	case kvstore.CaughtUp:
-		a.note(u, check.WatchEvent{Kind: check.CaughtUp, AsOf: e.AsOf.Sub(a.origin)})
+		a.note(u, clustercheck.WatchEvent{Kind: clustercheck.CaughtUp, AsOf: e.AsOf.Sub(a.origin)})
 	case kvstore.Reset:
-		a.note(u, check.WatchEvent{Kind: check.Reset})
+		a.note(u, clustercheck.WatchEvent{Kind: clustercheck.Reset})
 	case kvstore.Stale:
 		a.mu.Lock()
 		u.stales, u.cause = u.stales+1, e.Cause
@@ -93,7 +94,7 @@ func (a *audit) take(u *consumer, e kvstore.Event) {
 	}
 }
 
-func (a *audit) note(u *consumer, s check.WatchEvent) {
+func (a *audit) note(u *consumer, s clustercheck.WatchEvent) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	s.At = a.now()
@@ -125,7 +126,7 @@ func (a *audit) finish(history []check.Op, patience time.Duration) []check.Viola
 		own := slices.DeleteFunc(slices.Clone(history), func(o check.Op) bool {
 			return call.Key != "" && o.Key != call.Key || !strings.HasPrefix(o.Key, call.Prefix)
 		})
-		found = append(found, check.WatchViolations(own, u.steps)...)
+		found = append(found, clustercheck.WatchViolations(own, u.steps)...)
 		if u.err != nil {
 			found = append(found, check.Violation{Rule: "K8", Why: fmt.Sprint("a watch has ended: ", u.err)})
 		}

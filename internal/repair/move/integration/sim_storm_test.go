@@ -18,6 +18,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -83,7 +84,7 @@ func changingCluster(t *testing.T, seed uint64, done map[string]int) (found []ch
 		stop()
 		leave()
 		for start := c.Now(); ; time.Sleep(3 * sim.ConvergePollInterval) {
-			if found = sim.ConvergenceViolations(c, check.Exchanged); found == nil || c.Now()-start > 5*time.Minute {
+			if found = sim.ConvergenceViolations(c, clustercheck.Exchanged); found == nil || c.Now()-start > 5*time.Minute {
 				break
 			}
 		}

@@ -1,4 +1,4 @@
-package check_test
+package clustercheck_test
 
 import (
 	"fmt"
@@ -10,23 +10,33 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/clustercheck"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/vclock"
 )
+
+// histories returns how many clean cases are judged, and how many with each planted violation.
+func histories() int {
+	if effort.IsTortureRun() {
+		return 1000
+	}
+	return 100
+}
 
 // A cluster makes what nodes have left when all is well.
 type cluster struct {
 	*rand.Rand
-	nodes []check.NodeContents
+	nodes []clustercheck.NodeContents
 }
 
 func newCluster(seed uint64) *cluster {
 	c := &cluster{Rand: rand.New(rand.NewPCG(seed, 3))}
 	for i := range 3 + c.IntN(3) {
-		c.nodes = append(c.nodes, check.NodeContents{Node: fmt.Sprint("n", i), Held: map[string]check.StoredRecord{}})
+		c.nodes = append(c.nodes, clustercheck.NodeContents{Node: fmt.Sprint("n", i), Held: map[string]clustercheck.StoredRecord{}})
 	}
 	for k := range 5 + c.IntN(20) {
 		key := fmt.Sprint("key", k)
-		h := check.StoredRecord{Dot: vclock.Dot{Stamp: c.Uint64N(1000), Actor: 1}, Tombstone: c.IntN(5) == 0}
+		h := clustercheck.StoredRecord{Dot: vclock.Dot{Stamp: c.Uint64N(1000), Actor: 1}, Tombstone: c.IntN(5) == 0}
 		h.Bytes = fmt.Sprint(h.Dot, h.Tombstone, k)
 		for _, n := range c.owners(key) {
 			if !h.Tombstone || c.IntN(2) == 0 { // else it is forgotten
@@ -47,12 +57,12 @@ func (c *cluster) owners(key string) []string {
 	return own
 }
 
-func (c *cluster) node(name string) *check.NodeContents {
-	return &c.nodes[slices.IndexFunc(c.nodes, func(n check.NodeContents) bool { return n.Node == name })]
+func (c *cluster) node(name string) *clustercheck.NodeContents {
+	return &c.nodes[slices.IndexFunc(c.nodes, func(n clustercheck.NodeContents) bool { return n.Node == name })]
 }
 
 // held gives a random owner and a key that it holds so.
-func (c *cluster) held(tombstone bool) (*check.NodeContents, string) {
+func (c *cluster) held(tombstone bool) (*clustercheck.NodeContents, string) {
 	for _, i := range c.Perm(len(c.nodes)) {
 		var keys []string
 		for key, h := range c.nodes[i].Held {
@@ -80,20 +90,20 @@ func TestConvergence(t *testing.T) {
 	}
 	for _, p := range []struct {
 		name   string
-		after  check.RepairStage
+		after  clustercheck.RepairStage
 		broken bool
 		plant  func(c *cluster) bool
 	}{
-		{"clean", check.Exchanged, false, func(*cluster) bool { return true }},
-		{"clean and purged", check.Purged, false, func(c *cluster) bool { purge(c); return true }},
-		{"an owner lacks a value", check.Exchanged, true, func(c *cluster) bool {
+		{"clean", clustercheck.Exchanged, false, func(*cluster) bool { return true }},
+		{"clean and purged", clustercheck.Purged, false, func(c *cluster) bool { purge(c); return true }},
+		{"an owner lacks a value", clustercheck.Exchanged, true, func(c *cluster) bool {
 			n, key := c.held(false)
 			if n != nil {
 				delete(n.Held, key)
 			}
 			return n != nil
 		}},
-		{"an owner has another value", check.Exchanged, true, func(c *cluster) bool {
+		{"an owner has another value", clustercheck.Exchanged, true, func(c *cluster) bool {
 			n, key := c.held(false)
 			if n != nil {
 				h := n.Held[key]
@@ -102,14 +112,14 @@ func TestConvergence(t *testing.T) {
 			}
 			return n != nil
 		}},
-		{"an owner has a value that the others deleted", check.Exchanged, true, func(c *cluster) bool {
+		{"an owner has a value that the others deleted", clustercheck.Exchanged, true, func(c *cluster) bool {
 			n, key := c.held(true)
 			if n != nil {
-				n.Held[key] = check.StoredRecord{Bytes: "zombie"}
+				n.Held[key] = clustercheck.StoredRecord{Bytes: "zombie"}
 			}
 			return n != nil
 		}},
-		{"a stray", check.Exchanged, true, func(c *cluster) bool {
+		{"a stray", clustercheck.Exchanged, true, func(c *cluster) bool {
 			n, key := c.held(false)
 			if n == nil {
 				return false
@@ -122,9 +132,9 @@ func TestConvergence(t *testing.T) {
 			}
 			return false
 		}},
-		{"a hint", check.Exchanged, true, func(c *cluster) bool { c.nodes[c.IntN(len(c.nodes))].Hints = 1; return true }},
-		{"a mark", check.Exchanged, true, func(c *cluster) bool { c.nodes[c.IntN(len(c.nodes))].Marks = 1; return true }},
-		{"a tombstone is left", check.Purged, true, func(c *cluster) bool {
+		{"a hint", clustercheck.Exchanged, true, func(c *cluster) bool { c.nodes[c.IntN(len(c.nodes))].Hints = 1; return true }},
+		{"a mark", clustercheck.Exchanged, true, func(c *cluster) bool { c.nodes[c.IntN(len(c.nodes))].Marks = 1; return true }},
+		{"a tombstone is left", clustercheck.Purged, true, func(c *cluster) bool {
 			n, key := c.held(true)
 			if n == nil {
 				return false
@@ -144,7 +154,7 @@ func TestConvergence(t *testing.T) {
 					continue
 				}
 				judged++
-				violations := check.ConvergenceViolations(c.nodes, c.owners, p.after)
+				violations := clustercheck.ConvergenceViolations(c.nodes, c.owners, p.after)
 				require.Equal(t, p.broken, len(violations) > 0, "seed %d: %v", seed, violations)
 				for _, v := range violations {
 					require.Equal(t, "K5", v.Rule)
@@ -159,29 +169,29 @@ func TestLiveness(t *testing.T) {
 	for _, p := range []struct {
 		name   string
 		broken bool
-		plant  func(draw *rand.Rand, ops []check.Op, e *check.LivenessRequirements)
+		plant  func(draw *rand.Rand, ops []check.Op, e *clustercheck.LivenessRequirements)
 	}{
-		{"clean", false, func(*rand.Rand, []check.Op, *check.LivenessRequirements) {}},
-		{"too many calls fail", true, func(draw *rand.Rand, ops []check.Op, _ *check.LivenessRequirements) {
+		{"clean", false, func(*rand.Rand, []check.Op, *clustercheck.LivenessRequirements) {}},
+		{"too many calls fail", true, func(draw *rand.Rand, ops []check.Op, _ *clustercheck.LivenessRequirements) {
 			for i := range ops[:21] {
 				ops[i].Outcome = check.Outcome(1 + draw.IntN(2))
 			}
 		}},
-		{"calls are slow", true, func(_ *rand.Rand, ops []check.Op, _ *check.LivenessRequirements) {
+		{"calls are slow", true, func(_ *rand.Rand, ops []check.Op, _ *clustercheck.LivenessRequirements) {
 			for i := range ops[:30] {
 				ops[i].End = ops[i].Start + second
 			}
 		}},
-		{"there are few calls", true, func(_ *rand.Rand, ops []check.Op, _ *check.LivenessRequirements) {
+		{"there are few calls", true, func(_ *rand.Rand, ops []check.Op, _ *clustercheck.LivenessRequirements) {
 			for i := range ops[:21] {
 				ops[i].Start += 100 * second
 			}
 		}},
-		{"there are none", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessRequirements) {
+		{"there are none", true, func(_ *rand.Rand, _ []check.Op, e *clustercheck.LivenessRequirements) {
 			e.Phases[0].From, e.Phases[0].To, e.Phases[0].MinCalls = 50*second, 60*second, 0
 		}},
-		{"a bound is passed", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessRequirements) { e.Peaks[0].Value = 101 }},
-		{"what should happen did not", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessRequirements) { e.RequiredEvents["crash"] = 0 }},
+		{"a bound is passed", true, func(_ *rand.Rand, _ []check.Op, e *clustercheck.LivenessRequirements) { e.Peaks[0].Value = 101 }},
+		{"what should happen did not", true, func(_ *rand.Rand, _ []check.Op, e *clustercheck.LivenessRequirements) { e.RequiredEvents["crash"] = 0 }},
 	} {
 		t.Run(p.name, func(t *testing.T) {
 			for seed := range uint64(histories()) {
@@ -196,13 +206,13 @@ func TestLiveness(t *testing.T) {
 					i := 80 + draw.IntN(10)
 					ops[i].End = ops[i].Start + second
 				}
-				e := check.LivenessRequirements{
-					Phases:         []check.LivenessPhase{{Name: "calm", To: 10 * second, MinCalls: 80, MinSuccessRate: 0.9, MaxLatency: 100 * time.Millisecond, Quantile: 0.85}},
-					Peaks:          []check.PeakAndLimit{{Name: "queue", Value: draw.Int64N(101), Limit: 100}},
+				e := clustercheck.LivenessRequirements{
+					Phases:         []clustercheck.LivenessPhase{{Name: "calm", To: 10 * second, MinCalls: 80, MinSuccessRate: 0.9, MaxLatency: 100 * time.Millisecond, Quantile: 0.85}},
+					Peaks:          []clustercheck.PeakAndLimit{{Name: "queue", Value: draw.Int64N(101), Limit: 100}},
 					RequiredEvents: map[string]uint64{"crash": 1 + draw.Uint64N(5)},
 				}
 				p.plant(draw, ops, &e)
-				violations := check.LivenessViolations(ops, e)
+				violations := clustercheck.LivenessViolations(ops, e)
 				require.Equal(t, p.broken, len(violations) > 0, "seed %d: %v", seed, violations)
 				for _, v := range violations {
 					require.Equal(t, "K8", v.Rule)

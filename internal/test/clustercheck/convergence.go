@@ -1,9 +1,10 @@
-package check
+package clustercheck
 
 import (
 	"fmt"
 	"slices"
 
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/vclock"
 )
 
@@ -42,10 +43,10 @@ const (
 // ConvergenceViolations checks that all owners of a key store the same record, that no other node stores the key,
 // and that no hints remain (checker K5, invariant I3). Owners purge tombstones at different times, so a tombstone counts as
 // equal to no record. If after is Purged, no tombstone may remain.
-func ConvergenceViolations(nodes []NodeContents, owners func(key string) []string, after RepairStage) []Violation {
-	var violations []Violation
+func ConvergenceViolations(nodes []NodeContents, owners func(key string) []string, after RepairStage) []check.Violation {
+	var violations []check.Violation
 	broken := func(key, format string, args ...any) {
-		violations = append(violations, Violation{"K5", Op{Key: key}, fmt.Sprintf(format, args...)})
+		violations = append(violations, check.Violation{Rule: "K5", Op: check.Op{Key: key}, Why: fmt.Sprintf(format, args...)})
 	}
 	var keys []string
 	for _, n := range nodes {

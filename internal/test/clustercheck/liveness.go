@@ -1,9 +1,11 @@
-package check
+package clustercheck
 
 import (
 	"fmt"
 	"slices"
 	"time"
+
+	"example.com/kvstore/internal/check"
 )
 
 // A LivenessPhase is a time interval of a history, with requirements for the calls that start in it.
@@ -36,10 +38,10 @@ type LivenessRequirements struct {
 
 // LivenessViolations checks that the calls in each phase of a test met the required success rate and latency
 // (checker K8). It also checks that no measured quantity exceeded its limit, and that every required event occurred.
-func LivenessViolations(history []Op, e LivenessRequirements) []Violation {
-	var violations []Violation
+func LivenessViolations(history []check.Op, e LivenessRequirements) []check.Violation {
+	var violations []check.Violation
 	broken := func(format string, args ...any) {
-		violations = append(violations, Violation{"K8", Op{}, fmt.Sprintf(format, args...)})
+		violations = append(violations, check.Violation{Rule: "K8", Op: check.Op{}, Why: fmt.Sprintf(format, args...)})
 	}
 	for _, p := range e.Phases {
 		calls := 0
@@ -47,7 +49,7 @@ func LivenessViolations(history []Op, e LivenessRequirements) []Violation {
 		for i := range history {
 			if o := &history[i]; o.Start >= p.From && o.Start < p.To {
 				calls++
-				if o.Outcome == Applied {
+				if o.Outcome == check.Applied {
 					took = append(took, o.End-o.Start)
 				}
 			}

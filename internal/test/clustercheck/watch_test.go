@@ -1,4 +1,4 @@
-package check
+package clustercheck
 
 import (
 	"testing"
@@ -6,26 +6,27 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/vclock"
 )
 
 func TestWatched(t *testing.T) {
 	const s = time.Second
-	write := func(kind Kind, at time.Duration, value string, ttl time.Duration) Op {
-		return Op{Key: "k", Kind: kind, Start: at, End: at + s, Strict: true, Value: []byte(value), Version: vclock.Dot{Stamp: uint64(at)}, TTL: ttl}
+	write := func(kind check.Kind, at time.Duration, value string, ttl time.Duration) check.Op {
+		return check.Op{Key: "k", Kind: kind, Start: at, End: at + s, Strict: true, Value: []byte(value), Version: vclock.Dot{Stamp: uint64(at)}, TTL: ttl}
 	}
-	refused := write(Put, 5*s, "refused", 0)
-	refused.Outcome = NotApplied
-	read := write(Get, 12*s, "a", 0)
+	refused := write(check.Put, 5*s, "refused", 0)
+	refused.Outcome = check.NotApplied
+	read := write(check.Get, 12*s, "a", 0)
 	read.Found, read.Version = true, vclock.Dot{Stamp: uint64(10 * s)}
-	unknown := write(Put, 11*s, "unknown", 0)
-	unknown.Outcome = Unknown
-	history := []Op{refused, write(Put, 10*s, "a", 0), unknown, read, write(Put, 20*s, "b", 0), write(Delete, 30*s, "", 0),
-		write(Put, 40*s, "brief", 5*s), write(Put, 43*s, "renewed", 10*s)}
+	unknown := write(check.Put, 11*s, "unknown", 0)
+	unknown.Outcome = check.Unknown
+	history := []check.Op{refused, write(check.Put, 10*s, "a", 0), unknown, read, write(check.Put, 20*s, "b", 0), write(check.Delete, 30*s, "", 0),
+		write(check.Put, 40*s, "brief", 5*s), write(check.Put, 43*s, "renewed", 10*s)}
 	stored := func(at time.Duration, value string) WatchEvent {
 		told := WatchEvent{Kind: Stored, At: at, Key: "k", Value: []byte(value)}
 		for _, o := range history {
-			if o.Kind == Put && string(o.Value) == value {
+			if o.Kind == check.Put && string(o.Value) == value {
 				told.Version = o.Version
 			}
 		}
