@@ -21,6 +21,7 @@ import (
 	"example.com/kvstore/backup"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 // nightly is where the backups of these tests go.
@@ -174,7 +175,7 @@ func TestCrashHarmsNoEarlierBackup(t *testing.T) {
 	s.write(52, 54)
 	var mu sync.Mutex
 	var seen []*vfs.Mem
-	_, err := s.try(2, vfs.CrashEach(s.disk, 1, func(_ vfs.Op, disk *vfs.Mem) {
+	_, err := s.try(2, vfstest.CrashEach(s.disk, 1, func(_ vfs.Op, disk *vfs.Mem) {
 		mu.Lock()
 		defer mu.Unlock()
 		seen = append(seen, disk, s.disk.Strict(), s.disk.CrashSynced())
@@ -207,7 +208,7 @@ func TestErrorHarmsNoEarlierBackup(t *testing.T) {
 	s.backUp(1)
 	for i, failures := 0, 0; ; i++ {
 		before, met := s.visible(s.disk), false
-		info, err := s.try(1, vfs.Nth(i, vfs.Kind.Changes, func(vfs.Op) error {
+		info, err := s.try(1, vfstest.Nth(i, vfs.Kind.Changes, func(vfs.Op) error {
 			met = true
 			return vfs.ErrNoSpace
 		}))
@@ -415,7 +416,7 @@ func TestIncrementalRefusals(t *testing.T) {
 		require.ErrorContains(t, err, "holds no node")
 	}
 
-	_, err = s.try(1, vfs.Nth(0, func(k vfs.Kind) bool { return k == vfs.OpLink }, func(vfs.Op) error {
+	_, err = s.try(1, vfstest.Nth(0, func(k vfs.Kind) bool { return k == vfs.OpLink }, func(vfs.Op) error {
 		_, err := s.db.BackupIncremental(ctx, nightly, 1)
 		require.ErrorIs(t, err, kvstore.ErrLocked)
 		return vfs.ErrNoSpace

@@ -19,6 +19,7 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 // isolating are small options of a tree whose data others have too.
@@ -367,7 +368,7 @@ func TestAstray(t *testing.T) {
 			hit := false
 			disk := vfs.NewMem(1)
 			write := func(k vfs.Kind) bool { return k == vfs.OpWrite }
-			o := isolating(vfs.Faulty(disk, vfs.Nth(i, write, func(vfs.Op) error {
+			o := isolating(vfs.Faulty(disk, vfstest.Nth(i, write, func(vfs.Op) error {
 				hit = true
 				return fault
 			})))

@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 // TestNoRoomForSegment: where there is no room for the next segment of the log, or no file
@@ -86,7 +87,7 @@ func TestReserveOnNearlyFullVolume(t *testing.T) {
 // TestLazyReserveGrowsInSteps: the room for the log's buffer does not make each step tiny.
 func TestLazyReserveGrowsInSteps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var ops vfs.Tally
+		var ops vfstest.Tally
 		tree := open(t, &Options{MemtableBytes: 16 << 20, LogBufferBytes: 4 << 20, Sync: SyncNever, FS: vfs.Faulty(vfs.NewMem(1), ops.Note)})
 		for i := range 2000 {
 			require.NoError(t, tree.Put(key(i), make([]byte, 1000)))

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 // TestFilesThatCannotBeRemoved has another program hold every table and segment, as on Windows. Writes,
@@ -28,7 +29,7 @@ func TestFilesThatCannotBeRemoved(t *testing.T) {
 				o := small(vfs.Faulty(disk, func(op vfs.Op) error {
 					ofData := strings.HasSuffix(op.Name, ".table") || strings.HasSuffix(op.Name, ".log")
 					if held.Load() && ofData && (op.Kind == vfs.OpRemove || op.Kind == refused) {
-						return vfs.ErrSharing
+						return vfstest.ErrSharing
 					}
 					return nil
 				}))

@@ -24,6 +24,7 @@ import (
 	"example.com/kvstore/lsm/internal/offheap"
 	"example.com/kvstore/lsm/internal/table"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 // tableTally counts the tables that are open.
@@ -425,7 +426,7 @@ func TestIngestedBottomRanksLast(t *testing.T) {
 func TestOpenFilesStay(t *testing.T) {
 	defer func(before int64) { manifest.MinRewriteBytes = before }(manifest.MinRewriteBytes)
 	manifest.MinRewriteBytes = 1 << 10 // so that it is written anew many times
-	disk := vfs.Windows(vfs.NewMem(1))
+	disk := vfstest.Windows(vfs.NewMem(1))
 	options := func() *Options {
 		o := isolating(disk)
 		o.MaxOpenFiles = 3 // tables are closed and opened again
@@ -471,7 +472,7 @@ func TestOpenFilesStay(t *testing.T) {
 func TestEvictedTableIsClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, _ := damagedDisk(t, 60)
-		o := small(vfs.Windows(disk))
+		o := small(vfstest.Windows(disk))
 		o.MaxOpenFiles, o.pick = 1, neverPick
 		tree := open(t, o)
 		synctest.Wait()                  // until the background has let go of the tables

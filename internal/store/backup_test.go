@@ -17,6 +17,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 // An Open that is refused has opened the engine, which is then no checkpoint any more.
@@ -44,7 +45,7 @@ func TestCopyIsKnownAfterACrashInOpen(t *testing.T) {
 	cfg, disk := s.cfg, s.cfg.FS.(*vfs.Mem).CrashSynced()
 	var mu sync.Mutex
 	var crashes []*vfs.Mem
-	cfg.Dir, cfg.FS = "/copy", vfs.Faulty(disk, vfs.CrashEach(disk, 1, func(_ vfs.Op, crashed *vfs.Mem) {
+	cfg.Dir, cfg.FS = "/copy", vfs.Faulty(disk, vfstest.CrashEach(disk, 1, func(_ vfs.Op, crashed *vfs.Mem) {
 		mu.Lock()
 		defer mu.Unlock()
 		crashes = append(crashes, crashed)

@@ -22,7 +22,7 @@ func TestAbs(t *testing.T) {
 		t.Skip("Wine only pretends to make a symbolic link:", err)
 	}
 	t.Chdir(link)
-	for _, fsys := range []FS{OS, Windows(Faulty(OS, nil))} {
+	for _, fsys := range []FS{OS, Faulty(Faulty(OS, nil), nil)} {
 		require.Equal(t, filename.ToPortable(filepath.Join(target, "data")), Abs(fsys, "data"))
 		require.Equal(t, filename.ToPortable(filepath.Join(top, "releases", "data")), Abs(fsys, "../data"))
 		require.Equal(t, filename.ToPortable(link), Abs(fsys, link))

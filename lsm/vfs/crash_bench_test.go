@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 // BenchmarkCrash is one power cut of a directory of 20 files, in the middle of a
@@ -36,7 +37,7 @@ func BenchmarkCrashEach(b *testing.B) {
 	points := 0
 	for b.Loop() {
 		m := vfs.NewMem(1)
-		newJournal(vfs.Faulty(m, vfs.CrashEach(m, 1, func(_ vfs.Op, disk *vfs.Mem) {
+		newJournal(vfs.Faulty(m, vfstest.CrashEach(m, 1, func(_ vfs.Op, disk *vfs.Mem) {
 			recovered(b, disk)
 			points++
 		}))).run(200)

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 func TestFaultyNumbersOperations(t *testing.T) {
@@ -31,13 +32,13 @@ func TestFaultyNumbersOperations(t *testing.T) {
 // The failure of every operation reaches the caller.
 func TestFaultyFailsEveryOperation(t *testing.T) {
 	workload := func(fsys vfs.FS) error { return newJournal(fsys).run(3) }
-	var tally vfs.Tally
+	var tally vfstest.Tally
 	require.NoError(t, workload(vfs.Faulty(vfs.NewMem(1), tally.Note)))
 	all := func(vfs.Kind) bool { return true }
 	require.Positive(t, tally.Count(vfs.Kind.Syncs))
 	require.Greater(t, tally.Count(vfs.Kind.Changes), tally.Count(vfs.Kind.Syncs))
 	for i := range tally.Count(all) {
-		fail := vfs.Nth(i, all, func(vfs.Op) error { return vfs.ErrInjected })
+		fail := vfstest.Nth(i, all, func(vfs.Op) error { return vfs.ErrInjected })
 		require.ErrorIs(t, workload(vfs.Faulty(vfs.NewMem(1), fail)), vfs.ErrInjected)
 	}
 }
@@ -82,7 +83,7 @@ func TestFaultyWrites(t *testing.T) {
 // A disk that lies about its syncs loses what was reported durable.
 func TestLostSync(t *testing.T) {
 	m := vfs.NewMem(1)
-	fsys := vfs.Faulty(m, vfs.Nth(0, vfs.Kind.Syncs, func(vfs.Op) error { return vfs.ErrLost }))
+	fsys := vfs.Faulty(m, vfstest.Nth(0, vfs.Kind.Syncs, func(vfs.Op) error { return vfs.ErrLost }))
 	f := create(t, fsys, "a", "data")
 	require.NoError(t, f.Sync())
 	require.NoError(t, fsys.SyncDir(""))
@@ -102,7 +103,7 @@ func TestFailedSyncLosesPages(t *testing.T) {
 		t.Run(c.pages.String(), func(t *testing.T) {
 			m := vfs.NewMem(1)
 			durable(t, m, "a", "old").Close()
-			fsys := vfs.Faulty(vfs.Faulty(m, vfs.FailSync(0, c.pages)), func(vfs.Op) error { return nil })
+			fsys := vfs.Faulty(vfs.Faulty(m, vfstest.FailSync(0, c.pages)), func(vfs.Op) error { return nil })
 			f, err := fsys.OpenReadWrite("a")
 			require.NoError(t, err)
 			write(t, f, "new", 3)
@@ -126,7 +127,7 @@ func TestFailedSyncLosesPages(t *testing.T) {
 
 func TestFailedSyncDirIsFinal(t *testing.T) {
 	m := vfs.NewMem(1)
-	fsys := vfs.Faulty(m, vfs.FailSync(0, vfs.PagesKept))
+	fsys := vfs.Faulty(m, vfstest.FailSync(0, vfs.PagesKept))
 	create(t, fsys, "a", "")
 	for range 3 {
 		require.ErrorIs(t, fsys.SyncDir("."), vfs.ErrInjected)
@@ -138,7 +139,7 @@ func TestCrashEachLosesNothingAcknowledged(t *testing.T) {
 	m := vfs.NewMem(1)
 	var j *journal
 	points := 0
-	j = newJournal(vfs.Faulty(m, vfs.CrashEach(m, 7, func(op vfs.Op, disk *vfs.Mem) {
+	j = newJournal(vfs.Faulty(m, vfstest.CrashEach(m, 7, func(op vfs.Op, disk *vfs.Mem) {
 		points++
 		require.GreaterOrEqual(t, recovered(t, disk), j.acked, "cut before %v", op)
 		require.GreaterOrEqual(t, recovered(t, disk.Crash(8)), j.acked, "cut before %v, and another", op)
@@ -149,12 +150,12 @@ func TestCrashEachLosesNothingAcknowledged(t *testing.T) {
 }
 
 func TestFailEverySync(t *testing.T) {
-	var tally vfs.Tally
+	var tally vfstest.Tally
 	require.NoError(t, newJournal(vfs.Faulty(vfs.NewMem(1), tally.Note)).run(20))
 	for _, pages := range []vfs.Pages{vfs.PagesKept, vfs.PagesDropped} {
 		for i := range tally.Count(vfs.Kind.Syncs) {
 			m := vfs.NewMem(1)
-			j := newJournal(vfs.Faulty(m, vfs.FailSync(i, pages)))
+			j := newJournal(vfs.Faulty(m, vfstest.FailSync(i, pages)))
 			require.ErrorIs(t, j.run(20), vfs.ErrInjected)
 			for seed := range uint64(10) {
 				require.GreaterOrEqual(t, recovered(t, m.Crash(seed)), j.acked)
@@ -168,11 +169,11 @@ func TestCrashAt(t *testing.T) {
 	for i := range 30 {
 		m := vfs.NewMem(1)
 		var disk *vfs.Mem
-		go1 := vfs.CrashAt(m, 3, i, func(d *vfs.Mem) { disk = d })
+		go1 := vfstest.CrashAt(m, 3, i, func(d *vfs.Mem) { disk = d })
 		require.NoError(t, newJournal(vfs.Faulty(m, go1)).run(20))
 
 		stopped := vfs.NewMem(1)
-		stop := vfs.Nth(i, vfs.Kind.Changes, func(vfs.Op) error { return vfs.ErrInjected })
+		stop := vfstest.Nth(i, vfs.Kind.Changes, func(vfs.Op) error { return vfs.ErrInjected })
 		require.Error(t, newJournal(vfs.Faulty(stopped, stop)).run(20))
 		require.Equal(t, image(t, stopped.Crash(3)), image(t, disk))
 	}

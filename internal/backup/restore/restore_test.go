@@ -20,6 +20,7 @@ import (
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 // A shelf is a disk with sources for Restore under /from.
@@ -273,7 +274,7 @@ func TestRestoreInterrupted(t *testing.T) {
 		var mu sync.Mutex
 		var cuts []*vfs.Mem
 		clean, disk := s.disk, s.disk.CrashSynced()
-		require.NoError(c.T, restore(vfs.Faulty(disk, vfs.CrashEach(disk, 1, func(op vfs.Op, cut *vfs.Mem) {
+		require.NoError(c.T, restore(vfs.Faulty(disk, vfstest.CrashEach(disk, 1, func(op vfs.Op, cut *vfs.Mem) {
 			mu.Lock()
 			defer mu.Unlock()
 			cuts = append(cuts, cut)
@@ -296,7 +297,7 @@ func TestRestoreInterrupted(t *testing.T) {
 			complete(cut)
 
 			disk, fault := clean.CrashSynced(), []error{vfs.ErrInjected, vfs.ErrNoSpace}[i%2]
-			if restore(vfs.Faulty(disk, vfs.Nth(i, vfs.Kind.Changes, func(vfs.Op) error { return fault }))) != nil {
+			if restore(vfs.Faulty(disk, vfstest.Nth(i, vfs.Kind.Changes, func(vfs.Op) error { return fault }))) != nil {
 				require.NoError(c.T, restore(disk))
 			}
 			require.Empty(c.T, disk.Handles())

@@ -20,6 +20,7 @@ import (
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 // TestSimPowerCutKeepsDirectory: the directories that Open made are as durable
@@ -166,7 +167,7 @@ func TestSimOutOfDescriptors(t *testing.T) {
 // on Windows.
 func TestOpenFilesStay(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	disk := vfs.Windows(vfs.NewMem(1))
+	disk := vfstest.Windows(vfs.NewMem(1))
 	options := &kvstore.Options{FS: disk, MemoryBytes: 1 << 20}
 	written := 0
 	holds := func(db *kvstore.DB) {

@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/table"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 	"example.com/kvstore/vclock"
 )
 
@@ -412,7 +413,7 @@ func TestEveryCrashPoint(t *testing.T) {
 				disk = disk.Crash(seed)
 			}
 		}
-		fsys := vfs.Faulty(mem, vfs.CrashEach(mem, seed, check))
+		fsys := vfs.Faulty(mem, vfstest.CrashEach(mem, seed, check))
 		m, err := Create(fsys, dir, params)
 		require.NoError(t, err)
 		acked = 0
@@ -447,13 +448,13 @@ func TestEveryFailure(t *testing.T) {
 		}
 		return mem, m, acked, nil
 	}
-	var tally vfs.Tally
+	var tally vfstest.Tally
 	_, _, _, err := run(tally.Note)
 	require.NoError(t, err)
 
 	for i := range tally.Count(vfs.Kind.Syncs) {
 		for _, pages := range []vfs.Pages{vfs.PagesDropped, vfs.PagesKept} {
-			mem, m, acked, err := run(vfs.FailSync(i, pages))
+			mem, m, acked, err := run(vfstest.FailSync(i, pages))
 			require.Error(t, err, "sync %d", i)
 			if m == nil {
 				continue
@@ -467,7 +468,7 @@ func TestEveryFailure(t *testing.T) {
 
 	writes := func(k vfs.Kind) bool { return k.Changes() && !k.Syncs() }
 	for i := range tally.Count(writes) {
-		mem, m, acked, err := run(vfs.Nth(i, writes, func(vfs.Op) error { return &vfs.PartialError{N: 20, Err: vfs.ErrNoSpace} }))
+		mem, m, acked, err := run(vfstest.Nth(i, writes, func(vfs.Op) error { return &vfs.PartialError{N: 20, Err: vfs.ErrNoSpace} }))
 		if err != nil {
 			require.ErrorIs(t, err, vfs.ErrNoSpace)
 		}
@@ -579,7 +580,7 @@ func TestKilledThenPowerCut(t *testing.T) {
 			err = m.Apply(editOf(i))
 		}
 	}
-	var tally vfs.Tally
+	var tally vfstest.Tally
 	run(newDir(t), tally.Note)
 	for i := range tally.Count(vfs.Kind.Changes) {
 		mem, killed, n := newDir(t), false, 0

@@ -14,6 +14,7 @@ import (
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 	"example.com/kvstore/vclock"
 )
 
@@ -393,12 +394,12 @@ func TestWriterReportsEveryFailure(t *testing.T) {
 		return err
 	}
 	matched := func(k vfs.Kind) bool { return k == vfs.OpWrite || k == vfs.OpSync }
-	var tally vfs.Tally
+	var tally vfstest.Tally
 	require.NoError(t, run(tally.Note))
 	n := tally.Count(matched)
 	require.Greater(t, n, 4)
 	for i := range n {
-		require.ErrorIs(t, run(vfs.Nth(i, matched, func(vfs.Op) error { return vfs.ErrInjected })), vfs.ErrInjected)
+		require.ErrorIs(t, run(vfstest.Nth(i, matched, func(vfs.Op) error { return vfs.ErrInjected })), vfs.ErrInjected)
 	}
 }
 

@@ -1,5 +1,5 @@
 // Package vfstest is the conformance suite for vfs.FS implementations. It checks the behaviour that the storage
-// engine relies on.
+// engine relies on. It also has hooks for vfs.Faulty, and a wrapper that imitates Windows.
 package vfstest
 
 import (

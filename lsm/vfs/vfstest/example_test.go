@@ -1,15 +1,16 @@
-package vfs_test
+package vfstest_test
 
 import (
 	"fmt"
 
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/lsm/vfs/vfstest"
 )
 
 // A power cut before each operation of a workload, and what each leaves.
 func ExampleCrashEach() {
 	disk := vfs.NewMem(1)
-	fsys := vfs.Faulty(disk, vfs.CrashEach(disk, 1, func(op vfs.Op, found *vfs.Mem) {
+	fsys := vfs.Faulty(disk, vfstest.CrashEach(disk, 1, func(op vfs.Op, found *vfs.Mem) {
 		names, _ := found.List("")
 		fmt.Println(op, names)
 	}))

@@ -1,4 +1,4 @@
-package vfs
+package vfstest
 
 import (
 	"errors"
@@ -7,6 +7,8 @@ import (
 	"path"
 	"sync"
 	"sync/atomic"
+
+	"example.com/kvstore/lsm/vfs"
 )
 
 // ErrSharing is returned by the [Windows] wrapper for an attempt to rename, remove or replace an open file.
@@ -14,10 +16,10 @@ var ErrSharing = errors.New("vfs: the file is open")
 
 // Windows returns a wrapper around fsys that imitates Windows file sharing: an open file cannot be renamed, removed
 // or replaced through any of its names. All hard links must be created through the wrapper.
-func Windows(fsys FS) FS { return &windowsFS{FS: fsys, handles: map[string]*atomic.Int64{}} }
+func Windows(fsys vfs.FS) vfs.FS { return &windowsFS{FS: fsys, handles: map[string]*atomic.Int64{}} }
 
 type windowsFS struct {
-	FS
+	vfs.FS
 	mu sync.Mutex
 	// handles counts the open handles for each name. Hard links share a counter.
 	handles map[string]*atomic.Int64
@@ -68,7 +70,7 @@ func (w *windowsFS) Link(oldname, newname string) error {
 	return err
 }
 
-func (w *windowsFS) open(name string, open func(string) (File, error)) (File, error) {
+func (w *windowsFS) open(name string, open func(string) (vfs.File, error)) (vfs.File, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f, err := open(name)
@@ -80,9 +82,11 @@ func (w *windowsFS) open(name string, open func(string) (File, error)) (File, er
 	return &windowsFile{File: f, handles: n}, nil
 }
 
-func (w *windowsFS) Create(name string) (File, error)        { return w.open(name, w.FS.Create) }
-func (w *windowsFS) Open(name string) (File, error)          { return w.open(name, w.FS.Open) }
-func (w *windowsFS) OpenReadWrite(name string) (File, error) { return w.open(name, w.FS.OpenReadWrite) }
+func (w *windowsFS) Create(name string) (vfs.File, error) { return w.open(name, w.FS.Create) }
+func (w *windowsFS) Open(name string) (vfs.File, error)   { return w.open(name, w.FS.Open) }
+func (w *windowsFS) OpenReadWrite(name string) (vfs.File, error) {
+	return w.open(name, w.FS.OpenReadWrite)
+}
 
 func (w *windowsFS) Lock(name string) (io.Closer, error) {
 	w.mu.Lock()
@@ -97,7 +101,7 @@ func (w *windowsFS) Lock(name string) (io.Closer, error) {
 }
 
 type windowsFile struct {
-	File
+	vfs.File
 	handles *atomic.Int64
 }
 
