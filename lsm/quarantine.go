@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/lsm/internal/base"
-	"example.com/kvstore/lsm/internal/defences"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/table"
 )
@@ -122,7 +122,7 @@ func replaceByIntactBlocks(t *Tree, f *tableFile, expendable base.Spans) ([]Rang
 	if err != nil {
 		return nil, err
 	}
-	if len(damage.Unreadable.Without(expendable...)) > 0 && defences.KeepUnread {
+	if len(damage.Unreadable.Without(expendable...)) > 0 && defences.KeepUnread.On() {
 		return nil, damage.ReadErr
 	}
 	dropped := t.manifest.State().Dropped[f.ID]
@@ -166,7 +166,7 @@ func installIntactBlocks(t *Tree, f *tableFile, dropped base.Spans, copies []*ta
 		return errInputsChanged
 	}
 	// A compaction that has taken over a part of f may have purged its values along with their tombstones.
-	if !slices.Equal(dropped, t.manifest.State().Dropped[f.ID]) && defences.CopyCurrent {
+	if !slices.Equal(dropped, t.manifest.State().Dropped[f.ID]) && defences.CopyCurrent.On() {
 		return errInputsChanged
 	}
 	for _, g := range copies {

@@ -64,7 +64,7 @@ func (c *Cluster) ObserveExpiryOfRecord(r *replica.Record, now time.Time) time.T
 
 // NoteExpired records that a call has found a value expired, given its stored timestamp and its deadline.
 func (c *Cluster) NoteExpired(stamp uint64, deadlineMillis int64) {
-	if !defences.StaysExpired || c.isKnownExpired(stamp, deadlineMillis) || !c.isTimeConfirmed() {
+	if !defences.StaysExpired.On() || c.isKnownExpired(stamp, deadlineMillis) || !c.isTimeConfirmed() {
 		return
 	}
 	now := c.NowForExpiry().UnixMilli()
@@ -134,7 +134,7 @@ func (c *Cluster) boundIncludes(outer, inner store.ExpiryBound) bool {
 	}
 	age := vclock.StampTime(outer.Stamp).Sub(vclock.StampTime(inner.Stamp)).Milliseconds()
 	mayFollowStep := inner.Lead > outer.Lead+c.leadSlackMillis() && age <= c.maxMillisToNoticeStep()
-	return !mayFollowStep || !defences.ExpiryLead
+	return !mayFollowStep || !defences.ExpiryLead.On()
 }
 
 func (c *Cluster) addExpiryBound(b store.ExpiryBound) {

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/lsm"
@@ -98,8 +99,8 @@ func TestChecksumThatOmitsRecordsIsNotOffered(t *testing.T) {
 
 func TestNoChecksumWhileAWriteIsInFlight(t *testing.T) {
 	require.False(t, takeDuringGroupCommit(t))
-	if defences.Switch("ChecksumInFlight") != nil {
-		defer defences.Off("ChecksumInFlight")()
+	if invariants.Enabled {
+		defer defences.Off(defences.ChecksumInFlight)()
 		t.Run("without the rule", func(t *testing.T) { require.True(t, takeDuringGroupCommit(t)) })
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -134,5 +135,5 @@ func TestSimStartBesideOneFastClock(t *testing.T) {
 
 func TestSimBootClockDefences(t *testing.T) {
 	sim.SkipUnlessRulesCanBeDisabled(t)
-	launch.RequireTestFailsWithoutRule(t, "ComparedClock", "TestSimWrongClockAtBootLeavesNoTrace")
+	launch.RequireTestFailsWithoutRule(t, defences.ComparedClock, "TestSimWrongClockAtBootLeavesNoTrace")
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -28,7 +29,7 @@ func elementsOf(key string) (elements []string) {
 // an owner that is cut off wait to become hints.
 func TestSimLargeChangesKeepTheirValues(t *testing.T) {
 	const keys = 6
-	sim.DisableRule(t, "Exchange") // It would make up for a hint that is spoilt.
+	sim.DisableRule(t, defences.Exchange) // It would make up for a hint that is spoilt.
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Cut(0, 2)
 		together(2*keys, func(i int) {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -44,7 +45,7 @@ func TestSimScanOnThinLink(t *testing.T) {
 	}
 	t.Run("pages shrink, and grow again", func(t *testing.T) {
 		// Owners with equal checksums would send no pages.
-		sim.DisableRule(t, "EqualReads")
+		sim.DisableRule(t, defences.EqualReads)
 		rate.Store(0)
 		sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 			db := c.Node(0).DB()

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -77,7 +78,7 @@ func TestSimCausalNotShadowed(t *testing.T) {
 	for _, restamp := range []bool{true, false} {
 		t.Run(fmt.Sprint("restamp ", restamp), func(t *testing.T) {
 			if !restamp {
-				sim.DisableRule(t, "Restamp")
+				sim.DisableRule(t, defences.Restamp)
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
@@ -237,12 +238,12 @@ func TestSimCounterReuse(t *testing.T) {
 		}{{"all defences", true, true}, {"fresh actors alone", true, false}, {"none", false, false}} {
 			t.Run(loss.name+", "+tt.name, func(t *testing.T) {
 				if !tt.backups {
-					sim.DisableRule(t, "DoubtUnsynced")
-					sim.DisableRule(t, "OldCopy")
-					sim.DisableRule(t, "Incomplete")
+					sim.DisableRule(t, defences.DoubtUnsynced)
+					sim.DisableRule(t, defences.OldCopy)
+					sim.DisableRule(t, defences.Incomplete)
 				}
 				if !tt.fresh {
-					sim.DisableRule(t, "FreshActors")
+					sim.DisableRule(t, defences.FreshActors)
 				}
 				broken := 0
 				for seed := uint64(1); seed <= 12; seed++ {
@@ -324,7 +325,7 @@ func TestSimCausalNoSpace(t *testing.T) {
 	for _, first := range []bool{true, false} {
 		t.Run(fmt.Sprint("stored before it is sent ", first), func(t *testing.T) {
 			if !first {
-				sim.DisableRule(t, "SyncFirst")
+				sim.DisableRule(t, defences.SyncFirst)
 			}
 			var s sim.FaultyDisk
 			sim.Run(t, 1, &kvtest.Options{Configure: s.ConfigureNode(1)}, func(c *kvtest.Cluster) {
@@ -362,7 +363,7 @@ func TestSimCausalTurns(t *testing.T) {
 	for _, turns := range []bool{true, false} {
 		t.Run(fmt.Sprint("one after the other ", turns), func(t *testing.T) {
 			if !turns {
-				sim.DisableRule(t, "KeyLocks")
+				sim.DisableRule(t, defences.KeyLocks)
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()

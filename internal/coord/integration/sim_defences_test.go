@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -21,19 +22,19 @@ import (
 // TestSimDefences switches off one rule of reads and causal writes after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "reads do not wait for the write-back", Find: halfWritten, Off: "WaitBack", Backups: []string{"Exchange", "Rounds"}, Rule: "K2", Seed: 1},
-		{Name: "reads repair no more than they wait for", Find: staleOwner, Off: "ReadRepair", Backups: []string{"Hints", "Exchange", "Rounds"}, Rule: "K5", Seed: 1},
-		{Name: "slow owners are waited for", Find: frozen, Off: "SpareReads", Rule: "K8", Seed: 1},
-		{Name: "actors live on", Find: counterReuse, Off: "FreshActors", Backups: []string{"DoubtUnsynced"}, Rule: "K1", Seed: 1},
-		{Name: "one actor for plain and causal writes", Find: slowOwner, Off: "CausalActors", Rule: "K1", Seed: 1},
-		{Name: "causal writes do not take turns", Find: causalShort, Off: "KeyLocks", Rule: "K1", Seed: 4},
-		{Name: "causal writes are sent though they are not stored", Find: ownersFillUp, Off: "SyncFirst", Rule: "K1", Seed: 1},
-		{Name: "a refusal ends a causal write", Find: ownersFillUp, Off: "NextOwner", Rule: "K8", Seed: 1},
-		{Name: "causal writes supersede what they have not seen", Find: causalShort, Off: "KeepUnseen", Rule: "K1", Seed: 1},
-		{Name: "any number of siblings", Find: blindWriters, Off: "SiblingLimit", Rule: "K8", Seed: 1},
-		{Name: "reads do not heed sessions", Find: sessions, Off: "Sessions", Rule: "K3", Seed: 1},
-		{Name: "writes do not heed sessions", Find: sessions, Off: "SessionStamps", Rule: "K3", Seed: 2},
-		{Name: "a batch has one answer", Find: ownersFillUp, Off: "BatchStatus", Rule: "K7", Seed: 1},
+		{Name: "reads do not wait for the write-back", Find: halfWritten, Off: defences.WaitBack, Backups: []defences.Rule{defences.Exchange, defences.Rounds}, Rule: "K2", Seed: 1},
+		{Name: "reads repair no more than they wait for", Find: staleOwner, Off: defences.ReadRepair, Backups: []defences.Rule{defences.Hints, defences.Exchange, defences.Rounds}, Rule: "K5", Seed: 1},
+		{Name: "slow owners are waited for", Find: frozen, Off: defences.SpareReads, Rule: "K8", Seed: 1},
+		{Name: "actors live on", Find: counterReuse, Off: defences.FreshActors, Backups: []defences.Rule{defences.DoubtUnsynced}, Rule: "K1", Seed: 1},
+		{Name: "one actor for plain and causal writes", Find: slowOwner, Off: defences.CausalActors, Rule: "K1", Seed: 1},
+		{Name: "causal writes do not take turns", Find: causalShort, Off: defences.KeyLocks, Rule: "K1", Seed: 4},
+		{Name: "causal writes are sent though they are not stored", Find: ownersFillUp, Off: defences.SyncFirst, Rule: "K1", Seed: 1},
+		{Name: "a refusal ends a causal write", Find: ownersFillUp, Off: defences.NextOwner, Rule: "K8", Seed: 1},
+		{Name: "causal writes supersede what they have not seen", Find: causalShort, Off: defences.KeepUnseen, Rule: "K1", Seed: 1},
+		{Name: "any number of siblings", Find: blindWriters, Off: defences.SiblingLimit, Rule: "K8", Seed: 1},
+		{Name: "reads do not heed sessions", Find: sessions, Off: defences.Sessions, Rule: "K3", Seed: 1},
+		{Name: "writes do not heed sessions", Find: sessions, Off: defences.SessionStamps, Rule: "K3", Seed: 2},
+		{Name: "a batch has one answer", Find: ownersFillUp, Off: defences.BatchStatus, Rule: "K7", Seed: 1},
 	})
 }
 

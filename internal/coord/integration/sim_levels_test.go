@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -409,8 +410,8 @@ const (
 // says, one that was not applied is nowhere, then or later, and an unknown one is
 // somewhere or not.
 func TestSimLossPatterns(t *testing.T) {
-	sim.DisableRule(t, "SharedTime") // so that an owner whose clock is behind refuses stamps
-	sim.DisableRule(t, "Probe")      // so that the first owner is given the write, though nothing reaches it
+	sim.DisableRule(t, defences.SharedTime) // so that an owner whose clock is behind refuses stamps
+	sim.DisableRule(t, defences.Probe)      // so that the first owner is given the write, though nothing reaches it
 	const maxRequest = 500 * time.Millisecond
 	for _, causal := range []bool{false, true} {
 		for place := range 4 { // of the coordinator among the owners; the last is none

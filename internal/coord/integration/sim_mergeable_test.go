@@ -17,6 +17,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -86,7 +87,7 @@ func TestSimCounterWithout(t *testing.T) {
 	t.Run("turns", func(t *testing.T) {
 		for _, locks := range []bool{true, false} {
 			if !locks {
-				sim.DisableRule(t, "KeyLocks")
+				sim.DisableRule(t, defences.KeyLocks)
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
@@ -297,9 +298,9 @@ func missKeys(c *kvtest.Cluster, keys, node int) {
 // TestSimReadRepair: without hints, exchanges and rounds, one read of a key repairs the
 // owners that it finds to be stale, whether or not it waits for them.
 func TestSimReadRepair(t *testing.T) {
-	sim.DisableRule(t, "Hints")
-	sim.DisableRule(t, "Exchange")
-	sim.DisableRule(t, "Rounds")
+	sim.DisableRule(t, defences.Hints)
+	sim.DisableRule(t, defences.Exchange)
+	sim.DisableRule(t, defences.Rounds)
 	for _, nodes := range []int{3, 5} {
 		for _, level := range []kvstore.Consistency{kvstore.Quorum, kvstore.All} {
 			t.Run(fmt.Sprint(nodes, " owners, ", level), func(t *testing.T) {
@@ -336,9 +337,9 @@ func TestSimReadRepair(t *testing.T) {
 // TestSimReadRepairUnderWay: a read that finds an owner without a record which waits in its
 // log has it written there no second time, whether that owner is asked or reads itself.
 func TestSimReadRepairUnderWay(t *testing.T) {
-	sim.DisableRule(t, "Hints")
-	sim.DisableRule(t, "Exchange")
-	sim.DisableRule(t, "Rounds")
+	sim.DisableRule(t, defences.Hints)
+	sim.DisableRule(t, defences.Exchange)
+	sim.DisableRule(t, defences.Rounds)
 	const keys, size, behind = 20, 2000, 2
 	for reader, level := range map[int]kvstore.Consistency{0: kvstore.All, behind: kvstore.Quorum} {
 		t.Run(fmt.Sprint("read by node ", reader), func(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -169,7 +170,7 @@ func TestSimSlowOwner(t *testing.T) {
 	before, slow := run(t)
 	require.LessOrEqual(t, slow, 2*before)
 	t.Run("without the rule", func(t *testing.T) {
-		sim.DisableRule(t, "SlowLast")
+		sim.DisableRule(t, defences.SlowLast)
 		before, slow := run(t)
 		require.Greater(t, slow, 2*before)
 	})
@@ -192,7 +193,7 @@ func degraded(c *kvtest.Cluster, n *kvtest.Node) (ids []string) {
 // twice, and where all are slow that happens twice at most.
 func TestSimScanHungOwner(t *testing.T) {
 	// Owners with equal checksums would not read their disks.
-	sim.DisableRule(t, "EqualReads")
+	sim.DisableRule(t, defences.EqualReads)
 	const keys = 5000 // several pages
 	var delays [3]atomic.Int64
 	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) { sim.DelayTableReads(o, &delays[i]) }}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/paxos"
@@ -229,15 +230,18 @@ func TestSimUnknownChecksumCostsOneSecondRoundTrip(t *testing.T) {
 
 func TestSimChecksumDefences(t *testing.T) {
 	sim.SkipUnlessRulesCanBeDisabled(t)
-	for _, staged := range []struct{ rule, test string }{
-		{"ChecksumMatch", "TestSimOutsiderFindsAWriteThatOneOwnerMissed"},
-		{"ChecksumKnown", "TestSimOutsiderComparesNoUnknownChecksums"},
-		{"ChecksumAge", "TestSimOutsiderComparesNoChecksumThatBecameKnownMeanwhile"},
-		{"ChecksumAfterRead", "TestSimWriteOvertakesTheFirstOwnersChecksum"},
-		{"ChecksumDoubts", "TestSimOwnerWithAPromiseSendsNoChecksum"},
-		{"ChecksumEpoch", "TestSimOwnerSendsNoChecksumForAnotherEpoch"},
+	for _, staged := range []struct {
+		rule defences.Rule
+		test string
+	}{
+		{defences.ChecksumMatch, "TestSimOutsiderFindsAWriteThatOneOwnerMissed"},
+		{defences.ChecksumKnown, "TestSimOutsiderComparesNoUnknownChecksums"},
+		{defences.ChecksumAge, "TestSimOutsiderComparesNoChecksumThatBecameKnownMeanwhile"},
+		{defences.ChecksumAfterRead, "TestSimWriteOvertakesTheFirstOwnersChecksum"},
+		{defences.ChecksumDoubts, "TestSimOwnerWithAPromiseSendsNoChecksum"},
+		{defences.ChecksumEpoch, "TestSimOwnerSendsNoChecksumForAnotherEpoch"},
 	} {
-		t.Run(staged.rule, func(t *testing.T) { launch.RequireTestFailsWithoutRule(t, staged.rule, staged.test) })
+		t.Run(string(staged.rule), func(t *testing.T) { launch.RequireTestFailsWithoutRule(t, staged.rule, staged.test) })
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -17,7 +18,7 @@ import (
 // that far yet. An owner that still has a value does not bring it back, in a scan or in a watch.
 func TestSimListingSkipsOldDeletes(t *testing.T) {
 	// Owners with equal checksums would send no pages.
-	sim.DisableRule(t, "EqualReads")
+	sim.DisableRule(t, defences.EqualReads)
 	const jobs, deleted = kvstore.Group("jobs"), 3000
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {

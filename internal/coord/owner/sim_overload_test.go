@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -237,6 +238,6 @@ func TestSimFullQueues(t *testing.T) {
 // TestSimDefences switches off one rule of queues after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "what nobody waits for is done", Find: queued, Off: "Expiry", Rule: "K8", Seed: 1},
+		{Name: "what nobody waits for is done", Find: queued, Off: defences.Expiry, Rule: "K8", Seed: 1},
 	})
 }

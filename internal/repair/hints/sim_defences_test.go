@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -15,15 +16,15 @@ import (
 
 // TestSimDefences switches off one rule of hints after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	hintsAlone := []string{"Exchange", "Rounds", "WriteBack"}
+	hintsAlone := []defences.Rule{defences.Exchange, defences.Rounds, defences.WriteBack}
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "no hints", Find: missed, Off: "Hints", Backups: hintsAlone, Rule: "K5", Seed: 5},
-		{Name: "hints replace each other", Find: hintOrder, Off: "HintJoin", Backups: hintsAlone, Rule: "K5", Seed: 1},
-		{Name: "hints are forgotten over a restart", Find: missed, Off: "HintLoad", Backups: hintsAlone, Rule: "K5", Seed: 5},
-		{Name: "what came meanwhile counts as delivered", Find: hintRace, Off: "HintStamps", Backups: hintsAlone, Rule: "K5", Seed: 3},
-		{Name: "hints that failed count as delivered", Find: hintLoss, Off: "HintAck", Backups: hintsAlone, Rule: "K5", Seed: 2},
-		{Name: "counted hints without room", Find: sloppyApart, Off: "CountedRoom", Set: func(o *kvstore.Options) { o.HintBytes = 600 }, Rule: "K1", Seed: 1},
-		{Name: "rounds do not heed counted hints", Find: sloppyApart, Off: "ClosedHints", Rule: "K1", Seed: 1},
+		{Name: "no hints", Find: missed, Off: defences.Hints, Backups: hintsAlone, Rule: "K5", Seed: 5},
+		{Name: "hints replace each other", Find: hintOrder, Off: defences.HintJoin, Backups: hintsAlone, Rule: "K5", Seed: 1},
+		{Name: "hints are forgotten over a restart", Find: missed, Off: defences.HintLoad, Backups: hintsAlone, Rule: "K5", Seed: 5},
+		{Name: "what came meanwhile counts as delivered", Find: hintRace, Off: defences.HintStamps, Backups: hintsAlone, Rule: "K5", Seed: 3},
+		{Name: "hints that failed count as delivered", Find: hintLoss, Off: defences.HintAck, Backups: hintsAlone, Rule: "K5", Seed: 2},
+		{Name: "counted hints without room", Find: sloppyApart, Off: defences.CountedRoom, Set: func(o *kvstore.Options) { o.HintBytes = 600 }, Rule: "K1", Seed: 1},
+		{Name: "rounds do not heed counted hints", Find: sloppyApart, Off: defences.ClosedHints, Rule: "K1", Seed: 1},
 	})
 }
 

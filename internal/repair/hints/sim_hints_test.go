@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -287,7 +288,7 @@ func TestSimHintsYieldStanding(t *testing.T) {
 
 // TestSimHintsOff: without hints the node stays behind, so the tests above can fail.
 func TestSimHintsOff(t *testing.T) {
-	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, defences.Hints)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -22,21 +23,21 @@ import (
 
 // TestSimDefences switches off one rule of repair after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	roundsAlone := []string{"Exchange", "Hints"}
+	roundsAlone := []defences.Rule{defences.Exchange, defences.Hints}
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "no exchange", Find: behind, Off: "Exchange", Backups: []string{"Hints", "Rounds"}, Rule: "K5", Seed: 1},
-		{Name: "needs are met by comparisons of what was before", Find: missedLately, Off: "NeedCut", Rule: "K5", Seed: 1},
-		{Name: "no rounds", Find: awhileAway, Off: "Rounds", Rule: "K5", Seed: 1},
-		{Name: "rounds without those who are away", Find: awhileAway, Off: "AllOwners", Backups: []string{"Exchange", "Hints", "OldCopy"}, Rule: "K1", Seed: 2, Check: "horizon"},
-		{Name: "rounds without a merge", Find: awhileAway, Off: "Merge", Backups: roundsAlone, Rule: "K1", Seed: 1, Check: "horizon"},
-		{Name: "deletes are forgotten at once", Find: awhileAway, Off: "Purge", Backups: []string{"Hints"}, Rule: "K1", Seed: 1},
-		{Name: "what comes late is taken", Find: lateHint, Off: "ClosedStamp", Rule: "K1", Seed: 1, Check: "refuse-closed"},
-		{Name: "what was not synced counts after a power cut", Find: lapse, Off: "DoubtUnsynced", Backups: []string{"Hints", "Exchange", "Rounds"}, Rule: "K2", Seed: 1},
-		{Name: "a node with an empty disk counts at once", Find: lostDisk, Off: "Replacement", Backups: []string{"Hints", "Exchange", "Rounds"}, Rule: "K2", Seed: 1},
-		{Name: "who took another's place takes writes at once", Find: followedAlive, Off: "RefuseWrites", Rule: "K2", Seed: 1},
-		{Name: "two take places of one partition at once", Find: followedTwice, Off: "OneReplacement", Rule: "K2", Seed: 1},
-		{Name: "a causal write brings back what it had read", Find: forgotten, Off: "Late", Rule: "K1", Seed: 1},
-		{Name: "a change brings back what it had read", Find: forgottenRead, Off: "ForgottenBase", Rule: "K1", Seed: 1},
+		{Name: "no exchange", Find: behind, Off: defences.Exchange, Backups: []defences.Rule{defences.Hints, defences.Rounds}, Rule: "K5", Seed: 1},
+		{Name: "needs are met by comparisons of what was before", Find: missedLately, Off: defences.NeedCut, Rule: "K5", Seed: 1},
+		{Name: "no rounds", Find: awhileAway, Off: defences.Rounds, Rule: "K5", Seed: 1},
+		{Name: "rounds without those who are away", Find: awhileAway, Off: defences.AllOwners, Backups: []defences.Rule{defences.Exchange, defences.Hints, defences.OldCopy}, Rule: "K1", Seed: 2, Check: "horizon"},
+		{Name: "rounds without a merge", Find: awhileAway, Off: defences.Merge, Backups: roundsAlone, Rule: "K1", Seed: 1, Check: "horizon"},
+		{Name: "deletes are forgotten at once", Find: awhileAway, Off: defences.Purge, Backups: []defences.Rule{defences.Hints}, Rule: "K1", Seed: 1},
+		{Name: "what comes late is taken", Find: lateHint, Off: defences.ClosedStamp, Rule: "K1", Seed: 1, Check: "refuse-closed"},
+		{Name: "what was not synced counts after a power cut", Find: lapse, Off: defences.DoubtUnsynced, Backups: []defences.Rule{defences.Hints, defences.Exchange, defences.Rounds}, Rule: "K2", Seed: 1},
+		{Name: "a node with an empty disk counts at once", Find: lostDisk, Off: defences.Replacement, Backups: []defences.Rule{defences.Hints, defences.Exchange, defences.Rounds}, Rule: "K2", Seed: 1},
+		{Name: "who took another's place takes writes at once", Find: followedAlive, Off: defences.RefuseWrites, Rule: "K2", Seed: 1},
+		{Name: "two take places of one partition at once", Find: followedTwice, Off: defences.OneReplacement, Rule: "K2", Seed: 1},
+		{Name: "a causal write brings back what it had read", Find: forgotten, Off: defences.Late, Rule: "K1", Seed: 1},
+		{Name: "a change brings back what it had read", Find: forgottenRead, Off: defences.ForgottenBase, Rule: "K1", Seed: 1},
 	})
 }
 
@@ -132,25 +133,25 @@ func TestSimDamageDefences(t *testing.T) {
 	}}
 	for _, tt := range []struct {
 		name    string
-		defence string
+		defence defences.Rule
 		o       kvtest.Options
 		run     func(c *kvtest.Cluster) ([]kvtest.Violation, int)
 	}{
-		{"an older copy is found out", "OldCopy", kvtest.Options{}, oldDirectory},
-		{"what others forgot is dropped", "HealDrop", kvtest.Options{}, oldDirectory},
-		{"enough others", "HealQuorum", kvtest.Options{}, missedByTwo},
-		{"enough others in the data centre", "HealQuorum", kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
+		{"an older copy is found out", defences.OldCopy, kvtest.Options{}, oldDirectory},
+		{"what others forgot is dropped", defences.HealDrop, kvtest.Options{}, oldDirectory},
+		{"enough others", defences.HealQuorum, kvtest.Options{}, missedByTwo},
+		{"enough others in the data centre", defences.HealQuorum, kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
 			o.DataCenter, o.Read, o.Write = fmt.Sprint("dc", i/3), kvstore.LocalQuorum, kvstore.LocalQuorum
 		}}, missedByTwo},
-		{"the others close first", "HealCloses", apart, acknowledgedTwice(&far)},
-		{"a slow read looks again", "LookAgain", apart, lostMeanwhile(&far)},
-		{"an incomplete owner", "Incomplete", kvtest.Options{}, missedByTwo},
+		{"the others close first", defences.HealCloses, apart, acknowledgedTwice(&far)},
+		{"a slow read looks again", defences.LookAgain, apart, lostMeanwhile(&far)},
+		{"an incomplete owner", defences.Incomplete, kvtest.Options{}, missedByTwo},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if tt.defence == "LookAgain" {
-				sim.DisableRule(t, "ReadOnce") // it has this read look again too, as long as the write is recent
+			if tt.defence == defences.LookAgain {
+				sim.DisableRule(t, defences.ReadOnce) // it has this read look again too, as long as the write is recent
 				// The read must have both records after one round trip, but checksums that differ cost a second one.
-				sim.DisableRule(t, "EqualReads")
+				sim.DisableRule(t, defences.EqualReads)
 			}
 			sim.Run(t, 1, &tt.o, func(c *kvtest.Cluster) {
 				violations, differ := tt.run(c)

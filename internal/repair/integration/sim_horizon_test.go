@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -161,7 +162,7 @@ func TestSimRoundsBesideDamage(t *testing.T) {
 func TestSimAwayForAYear(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const days, day = 365, 24 * time.Hour
-	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, defences.Hints)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -223,7 +224,7 @@ func TestSimLateHint(t *testing.T) {
 	for _, closes := range []bool{true, false} {
 		t.Run(fmt.Sprint("closes ", closes), func(t *testing.T) {
 			if !closes {
-				sim.DisableRule(t, "ClosedStamp")
+				sim.DisableRule(t, defences.ClosedStamp)
 			}
 			sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 4)
@@ -271,9 +272,9 @@ func TestSimLateHint(t *testing.T) {
 // TestSimNoMerge: rounds in which the owners do not merge bring back what was
 // deleted, so the tests above can fail.
 func TestSimNoMerge(t *testing.T) {
-	sim.DisableRule(t, "Hints")
-	sim.DisableRule(t, "Exchange")
-	sim.DisableRule(t, "Merge")
+	sim.DisableRule(t, defences.Hints)
+	sim.DisableRule(t, defences.Exchange)
+	sim.DisableRule(t, defences.Merge)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		deleted := deleteAll(c, 20, 2)
 		c.Restart(2)
@@ -441,11 +442,11 @@ func TestSimSessionAfterPurgeAndNewCounter(t *testing.T) {
 // TestSimLateSibling: a causal write that was made of what its coordinator had read before a
 // round, and comes after it, brings back no sibling that was deleted and forgotten.
 func TestSimLateSibling(t *testing.T) {
-	sim.DisableRule(t, "Hints")
-	sim.DisableRule(t, "Exchange")
-	sim.DisableRule(t, "Rounds") // the test drives them
-	var stall [3]atomic.Bool     // the next read of a table
-	slowFrom, slowTo := -1, -1   // a link on which messages take 8 s
+	sim.DisableRule(t, defences.Hints)
+	sim.DisableRule(t, defences.Exchange)
+	sim.DisableRule(t, defences.Rounds) // the test drives them
+	var stall [3]atomic.Bool            // the next read of a table
+	slowFrom, slowTo := -1, -1          // a link on which messages take 8 s
 	o := &kvtest.Options{
 		Configure: func(i int, o *kvstore.Options) {
 			o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {

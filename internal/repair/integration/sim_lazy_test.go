@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -264,7 +265,7 @@ func TestSimLazySnapshot(t *testing.T) {
 		return sim.CountLiveKeys(c, 2, keys)
 	}
 	t.Run("rounds have passed", func(t *testing.T) {
-		needed(t, "SameHorizon", o, func(c *kvtest.Cluster) int {
+		needed(t, defences.SameHorizon, o, func(c *kvtest.Cluster) int {
 			fillTables(c, keys)
 			time.Sleep(sim.TwoRounds)
 			snapshot := c.Node(2).Disk().CrashSynced()
@@ -273,7 +274,7 @@ func TestSimLazySnapshot(t *testing.T) {
 		})
 	})
 	t.Run("between closing and merging", func(t *testing.T) {
-		needed(t, "SameHorizon", o, func(c *kvtest.Cluster) int {
+		needed(t, defences.SameHorizon, o, func(c *kvtest.Cluster) int {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
 			for i := range keys {

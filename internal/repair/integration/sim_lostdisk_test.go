@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -534,8 +535,8 @@ func deleteAndPurge(c *kvtest.Cluster, keys int) {
 }
 
 // needed runs a scene that counts deleted keys which have come back: none, but some without the rule.
-func needed(t *testing.T, rule string, o *kvtest.Options, scene func(c *kvtest.Cluster) int) {
-	t.Run("with "+rule, func(t *testing.T) {
+func needed(t *testing.T, rule defences.Rule, o *kvtest.Options, scene func(c *kvtest.Cluster) int) {
+	t.Run("with "+string(rule), func(t *testing.T) {
 		sim.RunFewSeeds(t, 2, func(t *testing.T, seed uint64) {
 			sim.Run(t, seed, o, func(c *kvtest.Cluster) { require.Zero(c.T, scene(c)) })
 		})
@@ -555,7 +556,7 @@ func TestSimFillOlderCopy(t *testing.T) {
 		o.Partitions = 64
 		sim.DelayTableReads(o, &delay)
 	}}
-	needed(t, "HealDrop", o, func(c *kvtest.Cluster) int {
+	needed(t, defences.HealDrop, o, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
 		time.Sleep(sim.TwoRounds)
 		delay.Store(int64(500 * time.Millisecond))
@@ -583,9 +584,9 @@ func TestSimFillOlderCopy(t *testing.T) {
 // exposed yet. What the other one has purged does not reach the new directory.
 func TestSimFillFromOlderCopy(t *testing.T) {
 	const keys = 30
-	sim.DisableRule(t, "OldCopy")
-	sim.DisableRule(t, "Exchange")
-	needed(t, "FillHighest", nil, func(c *kvtest.Cluster) int {
+	sim.DisableRule(t, defences.OldCopy)
+	sim.DisableRule(t, defences.Exchange)
+	needed(t, defences.FillHighest, nil, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
 		time.Sleep(sim.TwoRounds)
 		c.Stop(0)
@@ -609,15 +610,15 @@ func TestSimFillFromOlderCopy(t *testing.T) {
 func TestSimFillInTurnsFromOlderCopy(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const keys = 100
-	sim.DisableRule(t, "OldCopy")
-	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, defences.OldCopy)
+	sim.DisableRule(t, defences.Exchange)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.Partitions = 1
 		o.MemoryBytes = 256 << 20
 	}}
 	for source := range 2 {
 		t.Run(fmt.Sprint("n", source), func(t *testing.T) {
-			needed(t, "FillHighest", o, func(c *kvtest.Cluster) int {
+			needed(t, defences.FillHighest, o, func(c *kvtest.Cluster) int {
 				sim.PutIncompressible(c, 2000, 10_000, kvstore.All)
 				fillTables(c, keys)
 				time.Sleep(sim.TwoRounds)

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -130,7 +131,7 @@ func TestSimReadSpansPurge(t *testing.T) {
 		return err == nil
 	}
 	sim.Run(t, 1, apart, func(c *kvtest.Cluster) { require.False(c.T, run(c)) })
-	sim.DisableRule(t, "Disputed")
+	sim.DisableRule(t, defences.Disputed)
 	sim.Run(t, 1, apart, func(c *kvtest.Cluster) { require.True(c.T, run(c), "the rule is not needed") })
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -316,7 +317,7 @@ func TestSimRebuildRestartsAfterALoss(t *testing.T) {
 	}
 	require.Zero(t, missingKeys(t))
 	t.Run("without HealLosses", func(t *testing.T) {
-		sim.DisableRule(t, "HealLosses")
+		sim.DisableRule(t, defences.HealLosses)
 		require.NotZero(t, missingKeys(t))
 	})
 }
@@ -360,7 +361,7 @@ func TestSimRebuildRestartsWithOtherOwners(t *testing.T) {
 		t.Run(change.name, func(t *testing.T) {
 			require.GreaterOrEqual(t, recordsAfterChange(t), uint64(slowKeys))
 			t.Run("without HealOwners", func(t *testing.T) {
-				sim.DisableRule(t, "HealOwners")
+				sim.DisableRule(t, defences.HealOwners)
 				require.Less(t, recordsAfterChange(t), uint64(slowKeys))
 			})
 		})
@@ -389,7 +390,7 @@ func TestSimRecoveryBesideAMove(t *testing.T) {
 	recovered, unchanged := firstRecovered(t)
 	require.Equal(t, unchanged, recovered)
 	t.Run("without HealOwners", func(t *testing.T) {
-		sim.DisableRule(t, "HealOwners")
+		sim.DisableRule(t, defences.HealOwners)
 		recovered, unchanged := firstRecovered(t)
 		require.Greater(t, recovered, unchanged)
 	})

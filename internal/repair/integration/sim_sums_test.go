@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -82,7 +83,7 @@ func TestSimSumsReadNothing(t *testing.T) {
 	}
 	require.Zero(t, reread(t))
 	t.Run("the rule is needed", func(t *testing.T) {
-		sim.DisableRule(t, "Sums")
+		sim.DisableRule(t, defences.Sums)
 		require.Greater(t, reread(t), 4.0)
 	})
 }
@@ -122,7 +123,7 @@ func TestSimSumsOfTwo(t *testing.T) {
 // TestSimSumsOfAllWrites: owners sum causal and strong writes, deletes and overwrites alike, so that their
 // rounds merge nothing.
 func TestSimSumsOfAllWrites(t *testing.T) {
-	sim.DisableRule(t, "Exchange") // so that all exchanges are of merges
+	sim.DisableRule(t, defences.Exchange) // so that all exchanges are of merges
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) {
 		if i%2 == 1 {
 			o.Conflicts = kvstore.KeepSiblings
@@ -151,8 +152,8 @@ func TestSimSumsOfAllWrites(t *testing.T) {
 // TestSimSumsUnknown: an owner misses deletes, and then all sums are emptied. The next round must not
 // take them for equal, or the others would purge the deletes.
 func TestSimSumsUnknown(t *testing.T) {
-	sim.DisableRule(t, "Hints")
-	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, defences.Hints)
+	sim.DisableRule(t, defences.Exchange)
 	for name, upset := range map[string]func(c *kvtest.Cluster){
 		"restarts": func(c *kvtest.Cluster) {
 			for i := range 2 {
@@ -187,7 +188,7 @@ func TestSimSumsUnknown(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) {
 			require.Zero(t, stale(t))
-			sim.DisableRule(t, "UnknownSums")
+			sim.DisableRule(t, defences.UnknownSums)
 			require.Positive(t, stale(t), "the rule is not needed")
 		})
 	}
@@ -216,7 +217,7 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	keepsUp(t)
 	t.Run("without sums", func(t *testing.T) {
-		sim.DisableRule(t, "Sums")
+		sim.DisableRule(t, defences.Sums)
 		keepsUp(t)
 	})
 }
@@ -247,8 +248,8 @@ func TestSimBackgroundBytes(t *testing.T) {
 	}
 	require.Less(t, rate(t), uint64(3000))
 	t.Run("merges without sums", func(t *testing.T) {
-		sim.DisableRule(t, "Sums")
-		sim.DisableRule(t, "Exchange")
+		sim.DisableRule(t, defences.Sums)
+		sim.DisableRule(t, defences.Exchange)
 		require.Less(t, rate(t), uint64(5000))
 	})
 }

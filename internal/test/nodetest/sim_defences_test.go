@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -21,21 +22,21 @@ import (
 // TestSimDefences switches off one rule after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "reads do not write back", Find: storm, Off: "WriteBack", Rule: "K2", Seed: 1},
-		{Name: "reads of a key with one writer do not write back", Find: oneWriter, Off: "WriteBack", Rule: "K4", Seed: 5},
-		{Name: "digests that differ do not count", Find: storm, Off: "Digests", Rule: "K2", Seed: 1},
-		{Name: "superseded writes are acknowledged", Find: storm, Off: "Restamp", Rule: "K2", Seed: 51},
-		{Name: "failed writes left nothing", Find: storm, Off: "Outcomes", Rule: "K7", Seed: 1},
+		{Name: "reads do not write back", Find: storm, Off: defences.WriteBack, Rule: "K2", Seed: 1},
+		{Name: "reads of a key with one writer do not write back", Find: oneWriter, Off: defences.WriteBack, Rule: "K4", Seed: 5},
+		{Name: "digests that differ do not count", Find: storm, Off: defences.Digests, Rule: "K2", Seed: 1},
+		{Name: "superseded writes are acknowledged", Find: storm, Off: defences.Restamp, Rule: "K2", Seed: 51},
+		{Name: "failed writes left nothing", Find: storm, Off: defences.Outcomes, Rule: "K7", Seed: 1},
 		{Name: "reads at One", Find: storm, Set: func(o *kvstore.Options) { o.Read = kvstore.One }, Rule: "K2", Seed: 1},
 		{Name: "writes at One", Find: storm, Set: func(o *kvstore.Options) { o.Write = kvstore.One }, Rule: "K2", Seed: 1},
 		{Name: "acknowledged before the sync", Find: blackout, Set: func(o *kvstore.Options) { o.Sync = kvstore.SyncNever }, Rule: "K1", Seed: 1},
-		{Name: "any stamp is taken", Find: clockJump, Off: "FutureStamps", Backups: []string{"SharedTime"}, Rule: "K8", Seed: 1},
-		{Name: "a node with a wrong clock is left alone", Find: wrongClock, Off: "HandOver", Rule: "K8", Seed: 1},
-		{Name: "stamps follow the own clock", Find: clocksPutRight, Off: "SharedTime", Rule: "K8", Seed: 1},
-		{Name: "stamps begin anew at a start", Find: clockBack, Off: "Ceiling", Backups: []string{"Restamp"}, Rule: "K2", Seed: 1},
-		{Name: "values do not expire", Find: expiring, Off: "TTL", Rule: "K6", Seed: 1},
-		{Name: "data is taken while members join", Find: joining, Off: "JoinFence", Rule: "K2", Seed: 1},
-		{Name: "hints do not yield to clients' writes", Find: stormOfRetries, Off: "HintYield", Rule: "K8", Seed: 1},
+		{Name: "any stamp is taken", Find: clockJump, Off: defences.FutureStamps, Backups: []defences.Rule{defences.SharedTime}, Rule: "K8", Seed: 1},
+		{Name: "a node with a wrong clock is left alone", Find: wrongClock, Off: defences.HandOver, Rule: "K8", Seed: 1},
+		{Name: "stamps follow the own clock", Find: clocksPutRight, Off: defences.SharedTime, Rule: "K8", Seed: 1},
+		{Name: "stamps begin anew at a start", Find: clockBack, Off: defences.Ceiling, Backups: []defences.Rule{defences.Restamp}, Rule: "K2", Seed: 1},
+		{Name: "values do not expire", Find: expiring, Off: defences.TTL, Rule: "K6", Seed: 1},
+		{Name: "data is taken while members join", Find: joining, Off: defences.JoinFence, Rule: "K2", Seed: 1},
+		{Name: "hints do not yield to clients' writes", Find: stormOfRetries, Off: defences.HintYield, Rule: "K8", Seed: 1},
 	})
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -227,7 +228,7 @@ func TestSimHangsMidway(t *testing.T) {
 // TestSimHangingOwnerKeeps: without the question the owner that hangs is given the write, and
 // keeps it.
 func TestSimHangingOwnerKeeps(t *testing.T) {
-	sim.DisableRule(t, "Probe")
+	sim.DisableRule(t, defences.Probe)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()

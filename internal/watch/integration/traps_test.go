@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -99,10 +100,10 @@ func once(scene func(s *stage)) func(*testing.T) []check.Violation {
 // traps are sequences that a simpler watch gets wrong, with the rules that each needs.
 var traps = []struct {
 	name  string
-	needs []string
+	needs []defences.Rule
 	run   func(*testing.T) []check.Violation
 }{
-	{"acknowledged where the watcher does not look", []string{"WatchQuorum"}, once(func(s *stage) {
+	{"acknowledged where the watcher does not look", []defences.Rule{defences.WatchQuorum}, once(func(s *stage) {
 		s.watch()
 		s.Partition([]int{watching, 2})
 		s.put(key, "1")
@@ -110,7 +111,7 @@ var traps = []struct {
 
 	// C reports a write that a read at A and B does not find. Then A stores it, acknowledges it, and
 	// is cut off. B and C both answer, and neither has anything more to report.
-	{"acknowledged after its only report", []string{"WatchCover"}, forEachOwner(func(s *stage, a, b, c int) {
+	{"acknowledged after its only report", []defences.Rule{defences.WatchCover}, forEachOwner(func(s *stage, a, b, c int) {
 		s.watch()
 		s.sever(b, a, c, writing)
 		s.slow(writing, a, 60*time.Millisecond)
@@ -118,7 +119,7 @@ var traps = []struct {
 		s.put(key, "1")
 	})},
 
-	{"values that are there before", []string{"WatchListed", "WatchOpen"}, once(func(s *stage) {
+	{"values that are there before", []defences.Rule{defences.WatchListed, defences.WatchOpen}, once(func(s *stage) {
 		s.put(key, "1")
 		time.Sleep(soon)
 		s.start(&consumer{option: kvstore.Key(key)}, s.Node(watching)) // a single key is read, and not loaded
@@ -147,7 +148,7 @@ var traps = []struct {
 		return found
 	}},
 
-	{"a tombstone that was purged", []string{"WatchMissing", "WatchRelist"}, once(func(s *stage) {
+	{"a tombstone that was purged", []defences.Rule{defences.WatchMissing, defences.WatchRelist}, once(func(s *stage) {
 		s.put(key, "1")
 		s.watch()
 		s.Partition([]int{watching})
@@ -163,7 +164,7 @@ var traps = []struct {
 	})},
 
 	// The new owners get the value in tables, of which they report nothing.
-	{"a move to three other owners", []string{"WatchEpoch"}, once(func(s *stage) {
+	{"a move to three other owners", []defences.Rule{defences.WatchEpoch}, once(func(s *stage) {
 		s.put(key, "1")
 		s.watch()
 		s.sever(watching, 0, 1, 2)
@@ -179,7 +180,7 @@ var traps = []struct {
 		time.Sleep(10 * time.Second)
 	})},
 
-	{"replies that are lost", []string{"WatchResend"}, once(func(s *stage) {
+	{"replies that are lost", []defences.Rule{defences.WatchResend}, once(func(s *stage) {
 		s.watch()
 		for owner := range 3 {
 			s.Cut(owner, watching)
@@ -190,7 +191,7 @@ var traps = []struct {
 		s.start(&consumer{option: kvstore.Key(other)}, s.Node(watching)) // for new requests on the same links
 	})},
 
-	{"a renewal whose report comes after the deadline", []string{"WatchRenewal"}, once(func(s *stage) {
+	{"a renewal whose report comes after the deadline", []defences.Rule{defences.WatchRenewal}, once(func(s *stage) {
 		s.put(key, "1", kvstore.TTL(time.Second))
 		s.watch()
 		for owner := range 3 {
@@ -200,7 +201,7 @@ var traps = []struct {
 		s.put(key, "2", kvstore.TTL(time.Hour))
 	})},
 
-	{"a second watcher of a feed that lags", []string{"WatchStart"}, once(func(s *stage) {
+	{"a second watcher of a feed that lags", []defences.Rule{defences.WatchStart}, once(func(s *stage) {
 		s.put(key, "1")
 		s.watch()
 		s.Partition([]int{watching})
@@ -227,7 +228,7 @@ var traps = []struct {
 		require.Equal(s.T, reads, s.Node(watching).DB().Metrics().Gets, "the lost write is still looked for")
 	})},
 
-	{"a delete that a slow consumer has missed", []string{"WatchLog"}, once(func(s *stage) {
+	{"a delete that a slow consumer has missed", []defences.Rule{defences.WatchLog}, once(func(s *stage) {
 		s.put(key, "1")
 		s.start(&consumer{option: flags, pause: func() { time.Sleep(2 * time.Second) }}, s.Node(watching))
 		time.Sleep(soon)

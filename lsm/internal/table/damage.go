@@ -3,8 +3,8 @@ package table
 import (
 	"errors"
 
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/lsm/internal/base"
-	"example.com/kvstore/lsm/internal/defences"
 )
 
 // maxUnreadableBlocks is the number of I/O errors at which FindDamage stops, since each may take a device seconds.
@@ -67,7 +67,7 @@ func (r *Reader) blockSpan(i int) base.Span {
 	if i+1 == len(first) {
 		return base.Span{Lo: first[i], Hi: r.meta.MaxToken}
 	}
-	if !defences.SharedToken {
+	if !defences.SharedToken.On() {
 		return base.Span{Lo: first[i], Hi: max(first[i], first[i+1]-1)}
 	}
 	// Several keys can share a token, so the block may end with the token at which the next one begins.

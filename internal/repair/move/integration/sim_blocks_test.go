@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -92,7 +93,7 @@ func TestSimMoveLosesDeletes(t *testing.T) {
 	}
 	t.Run("with PullForgets", func(t *testing.T) { require.Zero(t, scene(t)) })
 	t.Run("without", func(t *testing.T) {
-		sim.DisableRule(t, "PullForgets")
+		sim.DisableRule(t, defences.PullForgets)
 		require.NotZero(t, scene(t), "the rule is not needed")
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -240,7 +241,7 @@ func TestSimAnInterruptionOutlastsARestart(t *testing.T) {
 	}
 	require.Equal(t, 1, interruptions(t))
 	t.Run("without AbortOnce", func(t *testing.T) {
-		sim.DisableRule(t, "AbortOnce")
+		sim.DisableRule(t, defences.AbortOnce)
 		require.Equal(t, 2, interruptions(t))
 	})
 }
@@ -290,7 +291,7 @@ func TestSimAnInterruptedJoinDropsItsCopies(t *testing.T) {
 	}
 	require.Zero(t, revivedKeys(t))
 	t.Run("without DropFirst", func(t *testing.T) {
-		sim.DisableRule(t, "DropFirst")
+		sim.DisableRule(t, defences.DropFirst)
 		require.NotZero(t, revivedKeys(t))
 	})
 }
