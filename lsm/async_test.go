@@ -48,7 +48,7 @@ func stray(t testing.TB, horizon *atomic.Uint64) (disk *vfs.Mem, o *Options, tre
 		asked = len(tree.mu.rotations) > 0
 		tree.mu.Unlock()
 	}
-	close(goOn) // the memtable is sealed before the log takes the value
+	close(goOn) // the memtable is immutable before the log takes the value
 	require.NoError(t, <-flushed)
 	return disk, o, tree
 }

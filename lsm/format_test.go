@@ -106,8 +106,8 @@ func readManifest(b []byte, magic string) ledger {
 		l.edit(scroll(payload))
 		previous = checksum
 		off += 12 + n
-		seal := scroll(b[off:])
-		must(seal.u32() == 0 && seal.u32() == previous && seal.u32() == sum(number, off, b[off:off+8]), "seal at %d", off)
+		marker := scroll(b[off:])
+		must(marker.u32() == 0 && marker.u32() == previous && marker.u32() == sum(number, off, b[off:off+8]), "sync marker at %d", off)
 		off += 12
 	}
 	return l

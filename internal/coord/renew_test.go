@@ -13,9 +13,10 @@ import (
 )
 
 // TestRenewedChange: a change reaches one owner under the first ballot. The second one lacks it and loses, but a change at a
-// low level is made on top of it. The third one seals the first. If the change is then acknowledged, it must outlast the merge.
+// low level is made on top of it. The third one re-proposes the first. If the change is then acknowledged, it must
+// outlast the merge.
 func TestRenewedChange(t *testing.T) {
-	const first, lost, low, seal, retry = 1000, 2000, 2500, 3000, 4000
+	const first, lost, low, noOp, retry = 1000, 2000, 2500, 3000, 4000
 	now := time.Unix(1, 0)
 	field := func(kind crdt.Kind) crdt.Field { return crdt.Field{Name: "f", Kind: kind} }
 	other := crdt.Mutation{Kind: crdt.MapKind, Field: crdt.Field{Name: "other", Kind: crdt.CounterKind}, Delta: 1}
@@ -43,29 +44,29 @@ func TestRenewedChange(t *testing.T) {
 		alone := proposed(vclock.Set{}, m, first)
 		for how, record := range map[string]vclock.Set{"alone": alone, "followed by its like": proposed(alone, m, first+1)} {
 			t.Run(name+" "+how, func(t *testing.T) {
-				sealed := (&paxos.PrepareResult{Ballot: seal, Set: record}).BuildNoOpRecord()
+				reproposed := (&paxos.PrepareResult{Ballot: noOp, Set: record}).BuildNoOpRecord()
 				renew := func(found vclock.Set) (strongCallIntent, error) {
 					change := strongMutation{Mutation: &m, dots: []vclock.Dot{paxos.WriteIDForBallot(first)}}
 					return change.reassignWriteID(&paxos.PrepareResult{Ballot: retry, Set: found}, now, paxos.WriteIDForBallot(first))
 				}
 
-				_, err := renew(vclock.Join(sealed, onLost))
+				_, err := renew(vclock.Join(reproposed, onLost))
 				require.Equal(t, errOutcomeUnknown, err, "the merge has taken it away already")
 
-				merged := vclock.Join(sealed, onLost)
+				merged := vclock.Join(reproposed, onLost)
 				removal := crdt.Mutation{Kind: crdt.MapKind, Field: other.Field, Remove: true}
-				empty := changed(merged, removal, vclock.Dot{Stamp: seal + 1, Actor: 1})
+				empty := changed(merged, removal, vclock.Dot{Stamp: noOp + 1, Actor: 1})
 				_, err = renew(merged.Write(merged.History, paxos.NewTombstoneWithPayload(empty.Dot, empty.Value)))
 				require.Equal(t, errOutcomeUnknown, err, "the removal of another field has emptied the map after that merge")
 
 				lateDelete := vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: first - 1, Actor: 2}, Tombstone: true})
-				_, err = renew(vclock.Join(sealed, lateDelete))
+				_, err = renew(vclock.Join(reproposed, lateDelete))
 				require.NoError(t, err, "a plain write merges nothing")
 
-				d, err := renew(sealed)
+				d, err := renew(reproposed)
 				require.NoError(t, err)
 				require.NotNil(t, d.renew)
-				chosen := new(paxos.Proposal).BuildRecordAndMarkSent(&paxos.PrepareResult{Ballot: retry, Set: sealed}, *d.renew)
+				chosen := new(paxos.Proposal).BuildRecordAndMarkSent(&paxos.PrepareResult{Ballot: retry, Set: reproposed}, *d.renew)
 				require.Contains(t, stateOf(vclock.Join(chosen, onLost)).Fields(), m.Field)
 				require.Equal(t, paxos.ToClientSibling(record.Siblings[0]).Dot,
 					paxos.ToClientSibling(chosen.Siblings[0]).Dot, "the version")

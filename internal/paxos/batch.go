@@ -90,7 +90,7 @@ func (f BatchSummary) NextAction() BatchAction {
 	case !f.IsLowBallot && f.CanUseLowBallot:
 		// Propose the existing value again under the lowest possible ballot, because the ballot becomes the value's
 		// timestamp. With the current time, the old value would overwrite recent writes that the prepare did not
-		// find (rule: low-seal).
+		// find (rule: low-no-op).
 		return BatchRetryLow
 	case f.MustDeleteExpired:
 		return BatchSendExpiry

@@ -19,7 +19,7 @@ func TestRoundDecision(t *testing.T) {
 		"a read of what is not":           {BatchSummary{HasTimestampsForNoOp: true, IsLowBallot: true, CanUseLowBallot: true}, BatchSendNoOp},
 		"under a high ballot":             {BatchSummary{HasTimestampsForNoOp: true, CanUseLowBallot: true}, BatchRetryLow},
 		"after too many low ones":         {BatchSummary{HasTimestampsForNoOp: true}, BatchSendNoOp},
-		"with too few stamps for a seal":  {BatchSummary{IsLowBallot: true}, BatchRetryLow},
+		"with too few stamps for a no-op": {BatchSummary{IsLowBallot: true}, BatchRetryLow},
 		"a read of a value that has gone": {BatchSummary{HasTimestampsForNoOp: true, IsLowBallot: true, MustDeleteExpired: true}, BatchSendExpiry},
 	} {
 		require.Equal(t, c.want, c.facts.NextAction(), name)

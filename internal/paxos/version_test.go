@@ -9,9 +9,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// TestSealsKeepTheVersion: among writes of all kinds in any order, each write gives a version that is
-// after the one before and has all values, and no seal changes it.
-func TestSealsKeepTheVersion(t *testing.T) {
+// TestNoOpsKeepTheVersion: among writes of all kinds in any order, each write gives a version that is
+// after the one before and has all values, and no no-op changes it.
+func TestNoOpsKeepTheVersion(t *testing.T) {
 	for seed := range uint64(300) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		var set vclock.Set

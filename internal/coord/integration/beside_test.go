@@ -76,7 +76,7 @@ func TestSimLosingBallotKeepsLowWrites(t *testing.T) {
 	}{
 		"a change":  {add, func(node *kvstore.DB, key string) { _ = add(node, key, kvstore.Quorum) }},
 		"a Touch":   {add, func(node *kvstore.DB, key string) { _ = node.Touch(ctx, key, time.Hour) }},
-		"a seal":    {putBeside, func(node *kvstore.DB, key string) { _, _ = node.Get(ctx, key, kvstore.Strong) }},
+		"a no-op":   {putBeside, func(node *kvstore.DB, key string) { _, _ = node.Get(ctx, key, kvstore.Strong) }},
 		"its state": {add, func(node *kvstore.DB, key string) { _, _ = node.Update(ctx, key, keep) }},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -314,8 +314,9 @@ func TestSimDistantChangesAreSeldomInDoubt(t *testing.T) {
 	})
 }
 
-// TestSimSealAsksEveryLiveOwner: promises that were never used push a seal above a write that only the third owner has.
-func TestSimSealAsksEveryLiveOwner(t *testing.T) {
+// TestSimNoOpAsksEveryLiveOwner: promises that were never used push a no-op above a write that only the third owner
+// has.
+func TestSimNoOpAsksEveryLiveOwner(t *testing.T) {
 	o := &kvtest.Options{Distance: func(a, b int) time.Duration { return time.Duration(a/2+b/2) * 30 * time.Millisecond }}
 	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "old", kvstore.All)
@@ -360,8 +361,8 @@ func TestSimFindingNothingKeepsLowChanges(t *testing.T) {
 	}
 }
 
-// TestSimLowCausalWriteWaitsForASeal: a distant Strong get seals a value while a write at One replaces it.
-func TestSimLowCausalWriteWaitsForASeal(t *testing.T) {
+// TestSimLowCausalWriteWaitsForANoOp: a distant Strong get re-proposes a value while a write at One replaces it.
+func TestSimLowCausalWriteWaitsForANoOp(t *testing.T) {
 	const distance = 110 * time.Millisecond
 	o := regions(distance)
 	o.Nodes = 2

@@ -61,7 +61,7 @@ func TestSimEmptiedSetMerges(t *testing.T) {
 				require.NoError(t, db(c, 0).Set(key).Remove(ctx, "old", level))
 			}
 			absent(t, db(c, 0), key)
-			promise(t, c, key, 0, 1) // The next read seals the delete.
+			promise(t, c, key, 0, 1) // The next read re-proposes the delete.
 			absent(t, db(c, 0), key, kvstore.Strong)
 		}
 		c.Heal()

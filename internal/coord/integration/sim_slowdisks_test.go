@@ -36,7 +36,7 @@ func crashWithKeysOnDisk(t *testing.T, c *kvtest.Cluster, keys int, crashing ...
 }
 
 // TestSimSlowOthersAreAwaited: one owner is not firm, and all disks are slow. Reads wait for the two firm owners, since
-// a seal for each would load the disks further.
+// a no-op for each would load the disks further.
 func TestSimSlowOthersAreAwaited(t *testing.T) {
 	const keys = 20
 	var readTime atomic.Int64
@@ -74,9 +74,9 @@ func TestSimFrozenOtherIsNotAwaited(t *testing.T) {
 	})
 }
 
-// TestSimSealsLeaveTheDiskToTheLog: an owner compares each seal with its own copy. Where seals come faster than it can
-// read, its log does not wait behind all those reads.
-func TestSimSealsLeaveTheDiskToTheLog(t *testing.T) {
+// TestSimNoOpsLeaveTheDiskToTheLog: an owner compares each no-op with its own copy. Where no-ops come faster than it
+// can read, its log does not wait behind all those reads.
+func TestSimNoOpsLeaveTheDiskToTheLog(t *testing.T) {
 	const keys, iops = 300, 30
 	var disk sim.ThrottledDisk
 	throttled := func(i int, o *kvstore.Options) {

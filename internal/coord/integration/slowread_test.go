@@ -19,7 +19,7 @@ import (
 func TestSimSlowReadAcrossAHeal(t *testing.T) { require.NoError(t, slowReadAcrossAHeal(t)) }
 
 // slowReadAcrossAHeal: of five owners, A and B have a write that is in doubt, and answer a read with it.
-// A loses it, heals without it, and joins D and E in sealing the key without it. Only then does the read
+// A loses it, heals without it, and joins D and E in re-proposing the key without it. Only then does the read
 // reach C, to which repair has brought the write. Three have shown it, but it never takes effect.
 func slowReadAcrossAHeal(t *testing.T) (err error) {
 	const a, b, c, d, e, reader, late = 0, 1, 2, 3, 4, 5, 8 * time.Second

@@ -28,7 +28,7 @@ func putTooLateForCounter(t *testing.T, c *kvtest.Cluster) (err error) {
 	kv := db(c, 0)
 	for name, meanwhile := range map[string]func(key string) (want int64){
 		"nothing": func(string) int64 { return 2 },
-		"a seal": func(key string) int64 {
+		"a no-op": func(key string) int64 {
 			promise(t, c, key, 0, 1, 2)
 			_, _ = kv.Get(ctx, key, kvstore.Strong)
 			return 2

@@ -31,17 +31,17 @@ type trap struct {
 }
 
 var traps = map[string]trap{
-	"a lost ballot meets a seal of siblings":  {spring: lostBallotMeetsSiblings},
-	"a causal delete under a seal":            {spring: causalDeleteUnderSeal},
-	"a causal delete where a seal is gone":    {spring: causalDeleteWhereSealIsGone},
-	"a delete is read beside a promise":       {spring: deleteReadBesideASeal},
-	"a low delete misses a seal":              {spring: missedSeal(nil)},
-	"a low put misses a seal":                 {spring: missedSeal([]byte("new"))},
+	"a lost ballot meets a no-op of siblings": {spring: lostBallotMeetsSiblings},
+	"a causal delete under a no-op":           {spring: causalDeleteUnderNoOp},
+	"a causal delete where a no-op is gone":   {spring: causalDeleteWhereNoOpIsGone},
+	"a delete is read beside a promise":       {spring: deleteReadBesideANoOp},
+	"a low delete misses a no-op":             {spring: missedNoOp(nil)},
+	"a low put misses a no-op":                {spring: missedNoOp([]byte("new"))},
 	"a promise before a crash":                {spring: forgottenPromise(func(c *kvtest.Cluster) { c.Crash(1); c.Restart(1) })},
 	"a promise before a restart":              {spring: forgottenPromise(func(c *kvtest.Cluster) { c.Stop(1); c.Restart(1) })},
 	"a promise on a lost disk":                {spring: forgottenPromise(func(c *kvtest.Cluster) { c.Crash(1); c.LoseDisk(1); c.Restart(1) })},
 	"a promise of owners that leave":          {options: kvtest.Options{Nodes: 5, Configure: replicas(5)}, spring: promiseBeforeFewerOwners},
-	"a value expires during a seal":           {spring: expiryDuringSeal},
+	"a value expires during a no-op":          {spring: expiryDuringNoOp},
 	"reads after a crash and a lone write":    {spring: readBesideALoneWrite(readInAllWays)},
 	"a horizon passes a missed write":         {spring: missedBehindHorizon(false)},
 	"a horizon passes one after a crash":      {spring: missedBehindHorizon(true)},
@@ -110,7 +110,7 @@ func copyTo(t *testing.T, c *kvtest.Cluster, node int, key string, r replica.Rec
 	require.NoError(t, s.ApplyWriteAndWait(&w))
 }
 
-// lostBallotMeetsSiblings: a write under a ballot reaches one owner, and the others seal the siblings
+// lostBallotMeetsSiblings: a write under a ballot reaches one owner, and the others re-propose the siblings
 // that it was to replace. These are all there when the owners have met again, and can be replaced singly.
 func lostBallotMeetsSiblings(t *testing.T, c *kvtest.Cluster) error {
 	first := put(t, db(c, 0), "key", "first", kvstore.Replaces(kvstore.Version{}), kvstore.All)
@@ -139,9 +139,9 @@ func lostBallotMeetsSiblings(t *testing.T, c *kvtest.Cluster) error {
 	return values("fourth", "second")
 }
 
-// causalDeleteUnderSeal: a reader has prepared a seal of a value, which is then deleted by its version. The seal arrives
-// afterwards. A second value, which it has missed, keeps the owners from telling that the first was replaced.
-func causalDeleteUnderSeal(t *testing.T, c *kvtest.Cluster) error {
+// causalDeleteUnderNoOp: a reader has prepared a no-op of a value, which is then deleted by its version. The no-op
+// arrives afterwards. A second value, which it has missed, keeps the owners from telling that the first was replaced.
+func causalDeleteUnderNoOp(t *testing.T, c *kvtest.Cluster) error {
 	first := put(t, db(c, 0), "key", "first", kvstore.All)
 	put(t, db(c, 0), "key", "second", kvstore.Replaces(kvstore.Version{}), kvstore.All)
 	found := paxos.PrepareResult{Ballot: promise(t, c, "key", 0, 1, 2), Set: vclock.Plain(vclock.Sibling{Dot: first.Clock().Max(), Value: []byte("first")})}
@@ -156,18 +156,18 @@ func causalDeleteUnderSeal(t *testing.T, c *kvtest.Cluster) error {
 	return nil
 }
 
-// causalDeleteWhereSealIsGone: node 2 has the seal of a value. At node 1 an unfinished delete has taken that away, so
+// causalDeleteWhereNoOpIsGone: node 2 has the no-op of a value. At node 1 an unfinished delete has taken that away, so
 // no sibling there tells a second delete that it has missed a ballot.
-func causalDeleteWhereSealIsGone(t *testing.T, c *kvtest.Cluster) error {
+func causalDeleteWhereNoOpIsGone(t *testing.T, c *kvtest.Cluster) error {
 	old := put(t, db(c, 0), "key", "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
 	c.Partition([]int{2})
 	found := paxos.PrepareResult{
 		Ballot: paxos.BallotAbove(probe.Store(db(c, 0)).Clock.TimestampAtWallTimePlus(100*time.Millisecond), 0),
 		Set:    vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: old.Clock().Max(), Value: []byte("old")}),
 	}
-	seal := found.BuildNoOpRecord()
-	unfinished := seal.Write(seal.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true})
-	copyTo(t, c, 2, "key", replica.FromSet(seal))
+	noOp := found.BuildNoOpRecord()
+	unfinished := noOp.Write(noOp.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true})
+	copyTo(t, c, 2, "key", replica.FromSet(noOp))
 	copyTo(t, c, 1, "key", replica.FromSet(unfinished))
 	require.NoError(t, db(c, 0).Delete(ctx, "key", kvstore.Replaces(old)))
 	c.Crash(1)
@@ -179,24 +179,24 @@ func causalDeleteWhereSealIsGone(t *testing.T, c *kvtest.Cluster) error {
 	return nil
 }
 
-// deleteReadBesideASeal: only node 0 has a causal delete, and only node 2 a seal of the value, which node 1 has promised
-// too. Once a read of nodes 0 and 1 has shown the delete, one of nodes 1 and 2 must not show the value.
-func deleteReadBesideASeal(t *testing.T, c *kvtest.Cluster) error {
+// deleteReadBesideANoOp: only node 0 has a causal delete, and only node 2 a no-op of the value, which node 1 has
+// promised too. Once a read of nodes 0 and 1 has shown the delete, one of nodes 1 and 2 must not show the value.
+func deleteReadBesideANoOp(t *testing.T, c *kvtest.Cluster) error {
 	put(t, db(c, 0), "key", "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
 	promise(t, c, "key", 0, 1, 2)
-	get(t, db(c, 0), "key", "old", kvstore.Strong) // the first seal
+	get(t, db(c, 0), "key", "old", kvstore.Strong) // the first no-op
 	time.Sleep(10 * time.Millisecond)              // so that the third owner has it too
 	c.Partition([]int{2})
 
 	s := probe.Store(db(c, 1))
 	held, err := s.Read([]byte("key"))
 	require.NoError(t, err)
-	sealed, err := held.Set()
+	reproposed, err := held.Set()
 	require.NoError(t, err)
-	found := paxos.PrepareResult{Ballot: promise(t, c, "key", 1, 2), Set: sealed}
+	found := paxos.PrepareResult{Ballot: promise(t, c, "key", 1, 2), Set: reproposed}
 	s.Ballots.MarkRecordSentToProposer(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
 	copyTo(t, c, 2, "key", replica.FromSet(found.BuildNoOpRecord()))
-	deleted := replica.FromSet(sealed.Write(sealed.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true}))
+	deleted := replica.FromSet(reproposed.Write(reproposed.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true}))
 	copyTo(t, c, 0, "key", deleted)
 	_, err = db(c, 0).Get(ctx, "key")
 	require.ErrorIs(t, err, kvstore.ErrNotFound)
@@ -210,9 +210,9 @@ func deleteReadBesideASeal(t *testing.T, c *kvtest.Cluster) error {
 	return nil
 }
 
-// missedSeal: two owners seal a value while the third is cut off, and replaces it by a write at One. A nil value is a
-// delete. The owners meet first in a read of one key, and by repair for the other.
-func missedSeal(value []byte) func(*testing.T, *kvtest.Cluster) error {
+// missedNoOp: two owners re-propose a value while the third is cut off, and replaces it by a write at One. A nil value
+// is a delete. The owners meet first in a read of one key, and by repair for the other.
+func missedNoOp(value []byte) func(*testing.T, *kvtest.Cluster) error {
 	return func(t *testing.T, c *kvtest.Cluster) error {
 		keys, old := []string{"read", "repaired"}, map[string]kvstore.Version{}
 		for _, key := range keys {
@@ -297,9 +297,9 @@ func promiseBeforeFewerOwners(t *testing.T, c *kvtest.Cluster) error {
 	return undone(t, c, lower, higher, owners[2], owners[0], owners[1])
 }
 
-// expiryDuringSeal: a value is alive when a strong call finds it, and has expired when that ends. A node
+// expiryDuringNoOp: a value is alive when a strong call finds it, and has expired when that ends. A node
 // with a slower clock must not find a value that the call has missed.
-func expiryDuringSeal(t *testing.T, c *kvtest.Cluster) error {
+func expiryDuringNoOp(t *testing.T, c *kvtest.Cluster) error {
 	c.Skew(1, -200*time.Millisecond)
 	for name, finds := range map[string]func(key string) bool{
 		"Get": func(key string) bool {
@@ -334,7 +334,7 @@ func expiryDuringSeal(t *testing.T, c *kvtest.Cluster) error {
 	return nil
 }
 
-// fullDisk: values are refused, but reads that need a seal and strong deletes are not.
+// fullDisk: values are refused, but reads that need a no-op and strong deletes are not.
 func fullDisk(t *testing.T, c *kvtest.Cluster) error {
 	v := put(t, db(c, 0), "key", "value", kvstore.IfAbsent)
 	put(t, db(c, 0), "expires", "value", kvstore.TTL(time.Second))
@@ -356,7 +356,7 @@ func fullDisk(t *testing.T, c *kvtest.Cluster) error {
 }
 
 // TestSimExplainShowsNoHeaders: a strong delete is stored as a value that has expired, and so is the
-// seal of a key that was never written.
+// no-op of a key that was never written.
 func TestSimExplainShowsNoHeaders(t *testing.T) {
 	sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
 		kv := db(c, 0)

@@ -13,13 +13,13 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// TestSimSealKeepsACausalVersion: so an ETag is the same for as long as its value is, and the version
+// TestSimNoOpKeepsACausalVersion: so an ETag is the same for as long as its value is, and the version
 // still replaces what it stands for.
-func TestSimSealKeepsACausalVersion(t *testing.T) {
+func TestSimNoOpKeepsACausalVersion(t *testing.T) {
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		kv := db(c, 0)
-		sealed := func(key string) kvstore.Item {
+		reproposed := func(key string) kvstore.Item {
 			before, err := kv.Get(ctx, key, kvstore.All)
 			require.NoError(t, err)
 			ballot := promise(t, c, key, 0, 1, 2)
@@ -29,19 +29,19 @@ func TestSimSealKeepsACausalVersion(t *testing.T) {
 			require.Equal(t, before.Version.String(), after.Version.String())
 			own, err := probe.Store(kv).Read([]byte(key))
 			require.NoError(t, err)
-			require.Greater(t, own.Dot.Stamp, ballot, "it was not sealed")
+			require.Greater(t, own.Dot.Stamp, ballot, "it was not re-proposed")
 			return after
 		}
 		var v kvstore.Version
 		for _, value := range []string{"first", "second", "third"} {
 			put(t, kv, "key", value, kvstore.Replaces(v))
-			sealed("key")
-			it := sealed("key")
+			reproposed("key")
+			it := reproposed("key")
 			require.Empty(t, it.Siblings())
 			v = it.Version
 
 			require.NoError(t, kv.Counter("count").Add(ctx, 1))
-			sealed("count")
+			reproposed("count")
 		}
 		require.NoError(t, kv.Delete(ctx, "key", kvstore.Replaces(v)))
 		absent(t, kv, "key", kvstore.All)

@@ -59,8 +59,8 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 	require.Len(t, sent.Siblings, 2)
 	require.EqualValues(t, 1000, LatestExpiryMillis(LiveValues(sent, time.UnixMilli(1))))
 	require.Empty(t, LiveValues(sent, time.UnixMilli(1000)))
-	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).BuildNoOpRecord()
-	require.Empty(t, LiveValues(sealed, time.UnixMilli(1000)), "a seal does not bring the change back")
+	reproposed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).BuildNoOpRecord()
+	require.Empty(t, LiveValues(reproposed, time.UnixMilli(1000)), "a no-op does not bring the change back")
 
 	unseen, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: other, Value: change(crdt.State{}, other).Append(nil)})
 	require.Len(t, LiveValues(vclock.Join(sent, unseen), time.UnixMilli(1)), 2)
@@ -75,8 +75,8 @@ func TestNumberStaysTakenIn(t *testing.T) {
 	require.NoError(t, err)
 	value := paxos.ProposedValue{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
 	sent := found.KeepReplacedCausalSiblings(new(paxos.Proposal).BuildRecordAndMarkSent(&found, value))
-	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).BuildNoOpRecord()
-	for _, set := range []vclock.Set{sent, sealed} {
+	reproposed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).BuildNoOpRecord()
+	for _, set := range []vclock.Set{sent, reproposed} {
 		require.Len(t, set.Siblings, 2)
 		alive := LiveValues(set, time.Time{})
 		require.Len(t, alive, 1)
@@ -90,7 +90,7 @@ func TestNumberStaysTakenIn(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, LiveValues(next, later), 1, "the number stays hidden")
 		require.Len(t, next.Siblings, 3, "but is kept, since the counter may not be chosen")
-		sealedAgain := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(next.Max().Stamp, 1), Set: next}).BuildNoOpRecord()
-		require.Len(t, LiveValues(sealedAgain, later), 1, "the seal of a newer value does not take the counter's place")
+		reproposedAgain := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(next.Max().Stamp, 1), Set: next}).BuildNoOpRecord()
+		require.Len(t, LiveValues(reproposedAgain, later), 1, "the no-op of a newer value does not take the counter's place")
 	}
 }

@@ -37,7 +37,7 @@ func (s *sim) secondEffects(ops []*op) (echoes []*op) {
 	return echoes
 }
 
-// mayBeDiscarded reports whether a seal of old may have taken the place of the low write next by the end of a read: "A
+// mayBeDiscarded reports whether a no-op of old may have taken the place of the low write next by the end of a read: "A
 // strong call may miss such a write. It then discards the write". For a call that writes nothing, that takes a floor above
 // the write, and an owner out of reach. Then also "a read at a majority may act like a strong call on the key", if the key
 // is written "both at a majority and at a low level".
@@ -47,14 +47,14 @@ func (s *sim) mayBeDiscarded(ops []*op, old, next, read *op) bool {
 	}
 	return slices.ContainsFunc(ops, func(o *op) bool {
 		between := next.start <= o.end && o.start <= read.end
-		seals := o.level == kvstore.Strong || (o.majority() && old != nil && old.majority())
-		return between && seals && !o.changes() && s.disturbed(o) && s.raisedFloor(next.start, o.end)
+		noOps := o.level == kvstore.Strong || (o.majority() && old != nil && old.majority())
+		return between && noOps && !o.changes() && s.disturbed(o) && s.raisedFloor(next.start, o.end)
 	})
 }
 
-// mayStayAsSibling reports whether a seal may have kept a value that the low write next has replaced: "A strong call may
-// miss such a write. It then [...] keeps a value that the write has replaced or deleted." A read or a causal delete at a
-// majority "acts like a strong call" only "within a minute of a crash or a change of members".
+// mayStayAsSibling reports whether a no-op may have kept a value that the low write next has replaced: "A strong call
+// may miss such a write. It then [...] keeps a value that the write has replaced or deleted." A read or a causal delete
+// at a majority "acts like a strong call" only "within a minute of a crash or a change of members".
 func (s *sim) mayStayAsSibling(ops []*op, old, next, read *op) bool {
 	if next.majority() {
 		return false
@@ -119,11 +119,11 @@ func TestExcusesAreNarrow(t *testing.T) {
 	require.False(t, passes(after("pause"), inOneOrder, append(twice, update)...), "beside an Update")
 
 	old, low := call(1, 2, quorum, write{value: "old"}), call(98, 99, kvstore.One, write{value: "new"})
-	seal, last := reading(111, quorum, "old"), reading(200, kvstore.All, "old")
-	require.True(t, passes(after("crash"), acknowledgedWritesWin, old, low, seal, last))
-	require.False(t, passes(after("split"), acknowledgedWritesWin, old, low, seal, last), "without a crash")
+	noOp, last := reading(111, quorum, "old"), reading(200, kvstore.All, "old")
+	require.True(t, passes(after("crash"), acknowledgedWritesWin, old, low, noOp, last))
+	require.False(t, passes(after("split"), acknowledgedWritesWin, old, low, noOp, last), "without a crash")
 	require.False(t, passes(after("crash"), acknowledgedWritesWin, old, low, last), "without a read beside the crash")
-	require.False(t, passes(after("crash"), acknowledgedWritesWin, old, call(98, 99, quorum, write{value: "new"}), seal, last), "at a majority")
+	require.False(t, passes(after("crash"), acknowledgedWritesWin, old, call(98, 99, quorum, write{value: "new"}), noOp, last), "at a majority")
 
 	replaces := write{value: "new", over: &sight{amounts: amounts{"old": 1}}, mayReplace: amounts{"old": 1}}
 	last.saw = &sight{amounts: amounts{"old": 1, "new": 1}}

@@ -307,7 +307,7 @@ func TestNewerVersionIsIncompatible(t *testing.T) {
 	require.ErrorIs(t, err, base.ErrIncompatible)
 }
 
-// Every bit flipped is damage, or lies in a seal and is harmless; and never
+// Every bit flipped is damage, or lies in a sync marker and is harmless; and never
 // does it give another state (S4).
 func TestEveryBit(t *testing.T) {
 	mem := newDir(t)
@@ -328,7 +328,7 @@ func TestEveryBit(t *testing.T) {
 		}
 		require.ErrorIs(t, err, base.ErrCorrupt)
 	}
-	require.Equal(t, 8*4*SyncMarkerBytes, harmless, "the seals of a snapshot and three edits")
+	require.Equal(t, 8*4*SyncMarkerBytes, harmless, "the sync markers of a snapshot and three edits")
 }
 
 // Cut anywhere behind the first frame, a manifest gives the state of a whole
@@ -361,15 +361,15 @@ func TestTornTail(t *testing.T) {
 			require.Equal(t, ends[whole], at.end)
 		}
 	}
-	// The last edit without its seal, torn: cut. With the seal: damage.
+	// The last edit without its sync marker, torn: cut. With the sync marker: damage.
 	torn := bytes.Clone(good[:ends[4]-SyncMarkerBytes])
 	torn[len(torn)-1] ^= 1
 	d, _, err := decode(torn)
 	require.NoError(t, err)
 	require.Equal(t, states[3], d.snapshot())
-	sealed := bytes.Clone(good)
-	sealed[len(torn)-1] ^= 1
-	_, _, err = decode(sealed)
+	marked := bytes.Clone(good)
+	marked[len(torn)-1] ^= 1
+	_, _, err = decode(marked)
 	require.ErrorIs(t, err, base.ErrCorrupt)
 
 	// A torn tail is gone from the disk after Open.

@@ -15,8 +15,8 @@ import (
 
 // Tables that no Writer makes, under right checksums.
 
-// reseal makes checksums and hash of a table right and gives its Meta.
-func reseal(t *testing.T, b []byte) Meta {
+// fixChecksums makes checksums and hash of a table right and gives its Meta.
+func fixChecksums(t *testing.T, b []byte) Meta {
 	t.Helper()
 	repair(b)
 	at := len(b) - footerBytes
@@ -81,7 +81,7 @@ func TestSlotOfAnotherToken(t *testing.T) {
 	end := int(r.index.offset[1]) - blockTrailerBytes - tailBytes
 	slots := end - 20*columnBytes
 	b[slots+2*10] ^= 1
-	m = reseal(t, b)
+	m = fixChecksums(t, b)
 	r, err = Open(readOnly{b: b}, m)
 	require.NoError(t, err)
 	it := r.Iter(0, math.MaxUint64)
@@ -96,7 +96,7 @@ func TestVerifyChecksTheFilter(t *testing.T) {
 	r, err := Open(f, m)
 	require.NoError(t, err)
 	clear(b[r.foot.filter+filterHeadBytes : r.foot.index])
-	r, err = Open(readOnly{b: b}, reseal(t, b))
+	r, err = Open(readOnly{b: b}, fixChecksums(t, b))
 	require.NoError(t, err)
 	require.ErrorContains(t, r.Verify(nil), "a filter that admits every record")
 }
