@@ -62,7 +62,7 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 		"no value":       {vclock.Set{}, true, paxos.Lost},
 		"a plain value":  {vclock.Plain(old), true, paxos.Lost},
 		"a causal value": {vclock.Set{}.Write(vclock.History{}, old), true, paxos.Overwritten},
-		"only outbid":    {vclock.Plain(old), false, paxos.Overwritten},
+		"only preempted": {vclock.Plain(old), false, paxos.Overwritten},
 	} {
 		q := queueOf(1)
 		b := sendWrite(q, q.calls[0], 1000, c.found)

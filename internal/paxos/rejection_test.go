@@ -105,7 +105,7 @@ func TestObjectionDecision(t *testing.T) {
 		"other copies have its slots":     {writeConflict{superseded: true, hasHigherBallot: true, seenThroughRepair: VisibilityUnknown}, rejectWithBallot, VisibilityUnknown},
 		"a put has overtaken a ballot":    {writeConflict{isPaxosWrite: true, superseded: true}, rejectWithBallot, SupersededUnseen},
 		"which repair had brought":        {writeConflict{isPaxosWrite: true, superseded: true, seenThroughRepair: WasVisible}, rejectWithBallot, NeverVisible},
-		"a ballot is outbid":              {writeConflict{isPaxosWrite: true, hasHigherBallot: true, voted: true}, rejectWithBallot, NeverVisible},
+		"a ballot is preempted":           {writeConflict{isPaxosWrite: true, hasHigherBallot: true, voted: true}, rejectWithBallot, NeverVisible},
 	} {
 		answer, use := c.facts.chooseResponse()
 		require.Equal(t, c.answer, answer, name)

@@ -75,7 +75,8 @@ func TestSimExpectCrash(t *testing.T) {
 	})
 }
 
-// TestSimExpectSlowFounder: the quick founders must neither outbid each other nor give the slow one up before it has voted.
+// TestSimExpectSlowFounder: the quick founders must neither preempt each other nor give the slow one up before it has
+// voted.
 func TestSimExpectSlowFounder(t *testing.T) {
 	for _, sync := range []time.Duration{1700 * time.Millisecond, 5 * time.Second} {
 		sim.Run(t, 1, template(3, 3), func(c *kvtest.Cluster) {

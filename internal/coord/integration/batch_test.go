@@ -99,8 +99,8 @@ func TestSimBallotLeadsAmongPlainWrites(t *testing.T) {
 	})
 }
 
-// TestSimChangeOutlastsALostBallot: an element is added under a ballot that is outbid, and takes effect through the next one.
-// The ballot in between has not seen it, and a change at One on top of that one claims its first dot.
+// TestSimChangeOutlastsALostBallot: an element is added under a ballot that is preempted, and takes effect through the
+// next one. The ballot in between has not seen it, and a change at One on top of that one claims its first dot.
 func TestSimChangeOutlastsALostBallot(t *testing.T) {
 	sim.RunWhenReady(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 		beginWith(t, c, "")

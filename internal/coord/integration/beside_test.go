@@ -285,7 +285,8 @@ func TestSimLowChangesFailNoOthers(t *testing.T) {
 }
 
 // TestSimDistantChangesAreSeldomInDoubt: each node makes changes at a majority and at One. A change is in doubt if
-// its ballot is outbid, and one at One then merges the receipts away. So leases must outlast the queues at other owners.
+// its ballot is preempted, and one at One then merges the receipts away. So leases must outlast the queues at other
+// owners.
 func TestSimDistantChangesAreSeldomInDoubt(t *testing.T) {
 	o := regions(150 * time.Millisecond)
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }

@@ -58,7 +58,7 @@ var patterns = []pattern{
 		budget: budget{median: ballotTime, p99: tailTime, messages: 10, bytes: 600},
 	},
 	{
-		// A count is one ballot, and a few are outbid.
+		// A count is one ballot, and a few are preempted.
 		name: "rate-limit", setUp: rateLimit, load: perSecond(15, 4),
 		budget: budget{median: ballotTime, p99: tailTime, messages: 11, bytes: 1300},
 	},

@@ -51,7 +51,7 @@ func TestSimEverything(t *testing.T) {
 }
 
 // TestSimBallotsThatLose keeps to a corner that TestSimEverything seldom draws: counters and sets that are changed at One
-// beside ballots which keep outbidding each other.
+// beside ballots which keep preempting each other.
 func TestSimBallotsThatLose(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	mixes := [][]string{
@@ -62,7 +62,7 @@ func TestSimBallotsThatLose(t *testing.T) {
 	}
 	kvtest.Seeds(t, len(mixes), func(t *testing.T, seed uint64) {
 		round, mix := seed/uint64(len(mixes)), mixes[seed%uint64(len(mixes))]
-		simulate(t, seed, withSteps(outbidding(kvstore.One, mix...), round), func(s *sim) {
+		simulate(t, seed, withSteps(preempting(kvstore.One, mix...), round), func(s *sim) {
 			if found := s.judge(); len(found) > 0 {
 				s.T.Errorf("%v\n\n%s", s.world, s.report(found))
 			}
