@@ -138,7 +138,7 @@ func TestSimChosenBallotReplacesLowChanges(t *testing.T) {
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
 	sim.RunWhenReady(t, &o, func(t *testing.T, c *kvtest.Cluster) {
 		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.One))
-		promise(t, c, "key", 0, 1, 2) // so the owners' answers are not firm
+		promise(t, c, "key", 0, 1, 2) // so the owners' answers are contested
 		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.TTL(time.Second)))
 		it, err := db(c, 1).Get(ctx, "key")
 		require.NoError(t, err)
@@ -372,7 +372,7 @@ func TestSimLowCausalWriteWaitsForANoOp(t *testing.T) {
 			key := after.String()
 			old, err := db(c, 1).Put(ctx, key, []byte("old"), kvstore.Replaces(kvstore.Version{}))
 			require.NoError(t, err)
-			promise(t, c, key, 0, 1) // so the owners' answers are not firm
+			promise(t, c, key, 0, 1) // so the owners' answers are contested
 			together(2, func(i int) {
 				var err error
 				if i == 0 {

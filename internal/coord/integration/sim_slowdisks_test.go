@@ -18,12 +18,12 @@ import (
 )
 
 // crashWithKeysOnDisk stores keys in tables that no cache holds, and has some nodes crash before a horizon passes
-// them. The answers of those nodes are then not firm.
+// them. The answers of those nodes are then contested.
 func crashWithKeysOnDisk(t *testing.T, c *kvtest.Cluster, keys int, crashing ...int) {
 	for i := range keys {
 		put(t, db(c, 0), fmt.Sprint(i), string(make([]byte, 3000)), kvstore.All)
 	}
-	for _, i := range crashing { // A node that has never promised a ballot stays firm.
+	for _, i := range crashing { // A node that has never promised a ballot stays uncontested.
 		put(t, db(c, i), fmt.Sprint("strong", i), "value", kvstore.IfAbsent, kvstore.All)
 	}
 	sim.Flush(c, 0, 1, 2)
@@ -35,8 +35,8 @@ func crashWithKeysOnDisk(t *testing.T, c *kvtest.Cluster, keys int, crashing ...
 	time.Sleep(3 * time.Second) // The blanket promises lie ahead of the time at first.
 }
 
-// TestSimSlowOthersAreAwaited: one owner is not firm, and all disks are slow. Reads wait for the two firm owners, since
-// a no-op for each would load the disks further.
+// TestSimSlowOthersAreAwaited: one owner is contested, and all disks are slow. Reads wait for the two uncontested
+// owners, since a no-op for each would load the disks further.
 func TestSimSlowOthersAreAwaited(t *testing.T) {
 	const keys = 20
 	var readTime atomic.Int64
@@ -53,7 +53,8 @@ func TestSimSlowOthersAreAwaited(t *testing.T) {
 	})
 }
 
-// TestSimFrozenOtherIsNotAwaited: although all owners have lately been slow, a read takes a ballot soon if a firm one stands still.
+// TestSimFrozenOtherIsNotAwaited: although all owners have lately been slow, a read takes a ballot soon if an
+// uncontested one stands still.
 func TestSimFrozenOtherIsNotAwaited(t *testing.T) {
 	const keys = 8
 	var readTime atomic.Int64

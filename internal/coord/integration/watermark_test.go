@@ -31,19 +31,20 @@ func TestSimWatermarkReachesAHandedOverRead(t *testing.T) {
 	})
 }
 
-// A watch takes a firm listing as its first state, so a restarted owner must doubt a listing as it doubts a read.
-func TestSimListingIsNotFirmWithoutTheWatermark(t *testing.T) {
+// A watch takes an uncontested listing as its first state, so a restarted owner must doubt a listing as it doubts a
+// read.
+func TestSimListingIsContestedWithoutTheWatermark(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxClockOffset = 20 * time.Second }}
 	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "value", kvstore.TTL(15*time.Second), kvstore.All)
 		c.Stop(1)
 		c.Restart(1)
 		c.Ready()
-		for i, firm := range []bool{true, false} {
+		for i, uncontested := range []bool{true, false} {
 			request := replica.ScanRequest{Epoch: probe.Store(db(c, i)).Place().Number, Hi: ring.Token("key")}
 			page, err := probe.Owner(db(c, i)).ScanPageForWatch(&request, time.Now().Add(time.Second))
 			require.NoError(t, err)
-			require.Equal(t, firm, page.Uncontested, "node %d", i)
+			require.Equal(t, uncontested, page.Uncontested, "node %d", i)
 		}
 	})
 }

@@ -10,19 +10,19 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-func listed(firm bool) owner.WatchScanReply {
+func listed(uncontested bool) owner.WatchScanReply {
 	record := replica.KeyRecord{Key: []byte("k"), Record: replica.Record{Dot: vclock.Dot{Stamp: 7, Actor: 1}, Value: []byte("v")}}
-	return owner.WatchScanReply{ScanReply: replica.ScanReply{Reply: replica.Reply{Status: replica.OK}, More: true, Last: record.Key, Records: []replica.KeyRecord{record}}, Uncontested: firm}
+	return owner.WatchScanReply{ScanReply: replica.ScanReply{Reply: replica.Reply{Status: replica.OK}, More: true, Last: record.Key, Records: []replica.KeyRecord{record}}, Uncontested: uncontested}
 }
 
 func TestListedIsAPageAndOneByte(t *testing.T) {
-	for last, firm := range []bool{false, true} {
-		p := listed(firm)
+	for last, uncontested := range []bool{false, true} {
+		p := listed(uncontested)
 		page := p.ScanReply.Append(nil)
 		require.Equal(t, append(page, byte(last)), p.Append(nil))
 		got, err := owner.DecodeWatchScanReply(p.Append(nil))
 		require.NoError(t, err)
-		require.Equal(t, firm, got.Uncontested)
+		require.Equal(t, uncontested, got.Uncontested)
 		require.Equal(t, p.Records, got.Records)
 		for _, bad := range [][]byte{nil, page, append(page, 2)} {
 			_, err := owner.DecodeWatchScanReply(bad)

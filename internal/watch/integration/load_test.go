@@ -74,8 +74,8 @@ func TestLoadBesideMissedDeletes(t *testing.T) {
 	}
 }
 
-// TestLoadReadsWhatIsNotFirm: the owners agree, but have promised a ballot that may replace the record.
-func TestLoadReadsWhatIsNotFirm(t *testing.T) {
+// TestLoadReadsWhatIsContested: the owners agree, but have promised a ballot that may replace the record.
+func TestLoadReadsWhatIsContested(t *testing.T) {
 	for _, watcher := range []int{0, watching} { // the owner's own page, and those that are sent
 		require.Empty(t, play(t, nil, func(s *stage) {
 			s.put(key, "1", kvstore.IfAbsent)
