@@ -16,9 +16,9 @@ const (
 	// Leases is a test switch that makes Paxos leases expire immediately, so that competing writes do not wait for
 	// a promised ballot to finish.
 	Leases = false
-	// Blankets makes a Paxos acceptor replace its per-key promises, as early as allowed, with a single promise for
+	// RangePromises makes a Paxos acceptor replace its per-key promises, as early as allowed, with a single promise for
 	// all keys.
-	Blankets = false
+	RangePromises = false
 	// Sums is a test switch that makes all partition checksums unknown, so that they never prove two replicas
 	// equal.
 	Sums = false

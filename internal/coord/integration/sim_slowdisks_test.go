@@ -32,7 +32,7 @@ func crashWithKeysOnDisk(t *testing.T, c *kvtest.Cluster, keys int, crashing ...
 		c.Restart(i)
 	}
 	c.Ready()
-	time.Sleep(3 * time.Second) // The blanket promises lie ahead of the time at first.
+	time.Sleep(3 * time.Second) // The range promises lie ahead of the time at first.
 }
 
 // TestSimSlowOthersAreAwaited: one owner is contested, and all disks are slow. Reads wait for the two uncontested

@@ -30,7 +30,7 @@ func readBesideALoneWrite(read func(*kvstore.DB)) func(*testing.T, *kvtest.Clust
 		get(t, db(c, 0), "key", "old", kvstore.All)
 		c.Crash(1)
 		c.Restart(1)
-		time.Sleep(5 * time.Second) // until the time has passed its blanket promise
+		time.Sleep(5 * time.Second) // until the time has passed its range promise
 		c.Partition([]int{2})
 		put(t, db(c, 2), "key", "new", kvstore.One)
 		time.Sleep(time.Second)

@@ -261,7 +261,7 @@ func forgottenPromise(forget func(*kvtest.Cluster)) func(*testing.T, *kvtest.Clu
 // undone has the readers find the record of the lower ballot without the other node, and then lets that of
 // the higher one arrive there.
 func undone(t *testing.T, c *kvtest.Cluster, lower, higher uint64, other int, readers ...int) error {
-	time.Sleep(time.Second) // for blanket promises that are ahead of the time
+	time.Sleep(time.Second) // for range promises that are ahead of the time
 	c.Partition([]int{other})
 	for _, i := range readers {
 		copyTo(t, c, i, "key", proposed(lower, "lower"))

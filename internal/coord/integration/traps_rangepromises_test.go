@@ -89,7 +89,7 @@ func forgottenBallot(fail failedWrite) func(*testing.T) error {
 					c.Crash(2)
 					c.Partition([]int{0}, []int{1}, []int{2})
 					c.Restart(2)
-					time.Sleep(3 * time.Second) // until the time has passed its blanket promise
+					time.Sleep(3 * time.Second) // until the time has passed its range promise
 					if way == "after the crash" {
 						repairFromFirst(t, c, 2)
 					}
@@ -188,14 +188,14 @@ func healWithoutTheBallot(t *testing.T, c *kvtest.Cluster) error {
 	return readStays(t, c, false)
 }
 
-// TestSimReadsAfterCrashWithoutBallots: which reads do without a ballot although a blanket promise stands above their record, and
+// TestSimReadsAfterCrashWithoutBallots: which reads do without a ballot although a range promise stands above their record, and
 // so discard no write at a low level on the far side of a split.
 func TestSimReadsAfterCrashWithoutBallots(t *testing.T) {
 	strongElsewhere := func(t *testing.T, c *kvtest.Cluster) { put(t, db(c, 0), "other", "v", kvstore.IfAbsent, kvstore.All) }
 	for name, before := range map[string]func(*testing.T, *kvtest.Cluster){
 		"no strong call was ever made": func(t *testing.T, c *kvtest.Cluster) {
 			c.Crash(1)
-			c.LoseDisk(1) // A heal leaves a blanket promise too.
+			c.LoseDisk(1) // A heal leaves a range promise too.
 			c.Restart(1)
 			awaitWhole(c)
 			put(t, db(c, 0), "key", "old", kvstore.All)
@@ -248,9 +248,9 @@ func TestSimReadAwaitsAnOwnerThatHasJustCrashed(t *testing.T) {
 	})
 }
 
-// TestSimLocalReadsOverlookBlankets: a data centre that is cut off reads at LocalQuorum, although one of its owners is down
-// and another has crashed. A ballot would need the other centre.
-func TestSimLocalReadsOverlookBlankets(t *testing.T) {
+// TestSimLocalReadsOverlookRangePromises: a data centre that is cut off reads at LocalQuorum, although one of its
+// owners is down and another has crashed. A ballot would need the other centre.
+func TestSimLocalReadsOverlookRangePromises(t *testing.T) {
 	centres := func(i int, o *kvstore.Options) { o.DataCenter, o.Partitions = fmt.Sprint("centre", i/3), 16 }
 	sim.RunWhenReady(t, &kvtest.Options{Nodes: 6, Configure: centres}, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
