@@ -93,19 +93,19 @@ func TestObjectionDecision(t *testing.T) {
 		answer writeConflictResponse
 		use    WriteVisibility
 	}{
-		"a put came first":                {writeConflict{superseded: true}, rejectWithWrite, NeverVisible},
-		"an Update came first":            {writeConflict{superseded: true, hasHigherBallot: true}, rejectWithBallot, NeverVisible},
-		"only a promise came first":       {writeConflict{hasHigherBallot: true}, rejectWithBallot, WasVisible},
-		"the write comes again":           {writeConflict{superseded: true, hasHigherBallot: true, voted: true}, repeatVote, NeverVisible},
-		"after a read has brought it":     {writeConflict{superseded: true, seenThroughRepair: WasVisible}, repeatVote, NeverVisible},
-		"after an Update was built on it": {writeConflict{superseded: true, voted: true, seenByPaxos: WasVisible}, rejectWithBallot, WasVisible},
-		"that Update came before it":      {writeConflict{superseded: true, seenByPaxos: WasVisible}, rejectWithBallot, WasVisible},
-		"the owner has crashed since":     {writeConflict{superseded: true, hasHigherBallot: true, mayHaveForgotten: true}, rejectWithBallot, VisibilityUnknown},
-		"other bases have its slots":      {writeConflict{superseded: true, hasHigherBallot: true, seenByPaxos: VisibilityUnknown}, rejectWithBallot, VisibilityUnknown},
-		"other copies have its slots":     {writeConflict{superseded: true, hasHigherBallot: true, seenThroughRepair: VisibilityUnknown}, rejectWithBallot, VisibilityUnknown},
-		"a put has overtaken a ballot":    {writeConflict{isPaxosWrite: true, superseded: true}, rejectWithBallot, SupersededUnseen},
-		"which repair had brought":        {writeConflict{isPaxosWrite: true, superseded: true, seenThroughRepair: WasVisible}, rejectWithBallot, NeverVisible},
-		"a ballot is preempted":           {writeConflict{isPaxosWrite: true, hasHigherBallot: true, voted: true}, rejectWithBallot, NeverVisible},
+		"a put came first":                   {writeConflict{superseded: true}, rejectWithWrite, NeverVisible},
+		"an Update came first":               {writeConflict{superseded: true, hasHigherBallot: true}, rejectWithBallot, NeverVisible},
+		"only a promise came first":          {writeConflict{hasHigherBallot: true}, rejectWithBallot, WasVisible},
+		"the write comes again":              {writeConflict{superseded: true, hasHigherBallot: true, voted: true}, repeatVote, NeverVisible},
+		"after a read has brought it":        {writeConflict{superseded: true, seenThroughRepair: WasVisible}, repeatVote, NeverVisible},
+		"after an Update was built on it":    {writeConflict{superseded: true, voted: true, seenByPaxos: WasVisible}, rejectWithBallot, WasVisible},
+		"that Update came before it":         {writeConflict{superseded: true, seenByPaxos: WasVisible}, rejectWithBallot, WasVisible},
+		"the owner has crashed since":        {writeConflict{superseded: true, hasHigherBallot: true, mayHaveForgotten: true}, rejectWithBallot, VisibilityUnknown},
+		"other parent writes have its slots": {writeConflict{superseded: true, hasHigherBallot: true, seenByPaxos: VisibilityUnknown}, rejectWithBallot, VisibilityUnknown},
+		"other copies have its slots":        {writeConflict{superseded: true, hasHigherBallot: true, seenThroughRepair: VisibilityUnknown}, rejectWithBallot, VisibilityUnknown},
+		"a put has overtaken a ballot":       {writeConflict{isPaxosWrite: true, superseded: true}, rejectWithBallot, SupersededUnseen},
+		"which repair had brought":           {writeConflict{isPaxosWrite: true, superseded: true, seenThroughRepair: WasVisible}, rejectWithBallot, NeverVisible},
+		"a ballot is preempted":              {writeConflict{isPaxosWrite: true, hasHigherBallot: true, voted: true}, rejectWithBallot, NeverVisible},
 	} {
 		answer, use := c.facts.chooseResponse()
 		require.Equal(t, c.answer, answer, name)
