@@ -28,13 +28,13 @@ func TestCloseDuring(t *testing.T) {
 	before := offheap.AllocatedBytes()
 	more := content{"more": "v", "and": "w"}
 	calls := map[string]func(*Tree) error{
-		"Ingest":     func(tree *Tree) error { return tree.Ingest(slices.Values(more.ordered(1 << 40))) },
-		"DropRange":  func(tree *Tree) error { return tree.DropRange(quarter, 2*quarter) },
-		"Checkpoint": func(tree *Tree) error { return tree.Checkpoint("copy") },
-		"Healed":     func(tree *Tree) error { return tree.Healed(Range{File: 1, Hi: 1 << 63}) },
-		"Scrub":      func(tree *Tree) error { return tree.Scrub(context.Background()) },
-		"Flush":      (*Tree).Flush,
-		"Compact":    func(tree *Tree) error { return tree.Compact(context.Background()) },
+		"Ingest":        func(tree *Tree) error { return tree.Ingest(slices.Values(more.ordered(1 << 40))) },
+		"DropRange":     func(tree *Tree) error { return tree.DropRange(quarter, 2*quarter) },
+		"Checkpoint":    func(tree *Tree) error { return tree.Checkpoint("copy") },
+		"MarkRecovered": func(tree *Tree) error { return tree.MarkRecovered(Range{File: 1, Hi: 1 << 63}) },
+		"Scrub":         func(tree *Tree) error { return tree.Scrub(context.Background()) },
+		"Flush":         (*Tree).Flush,
+		"Compact":       func(tree *Tree) error { return tree.Compact(context.Background()) },
 	}
 	for name, call := range calls {
 		closed := 0

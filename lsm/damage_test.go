@@ -140,7 +140,7 @@ func (c content) endure(t testing.TB, at string, disk *vfs.Mem) (refused int) {
 	for k, v := range c.plus(more) {
 		require.NoError(t, tree.Put([]byte(k), []byte(v)))
 	}
-	require.NoError(t, tree.Healed(tree.Damaged()...), at)
+	require.NoError(t, tree.MarkRecovered(tree.Damaged()...), at)
 	require.Empty(t, tree.Damaged())
 	c.plus(more).whole(t, at, tree)
 	require.NoError(t, tree.Close(), at)
@@ -241,7 +241,7 @@ func TestLostTable(t *testing.T) {
 	}
 }
 
-// TestAside bounds the files that are kept for analysis, once their data is healed.
+// TestAside bounds the files that are kept for analysis, once their data is recovered.
 func TestAside(t *testing.T) {
 	disk := vfs.NewMem(1)
 	o := isolating(disk)
@@ -270,8 +270,8 @@ func TestAside(t *testing.T) {
 	}
 	require.Equal(t, uint64(maxQuarantined+3), tree.Metrics().SetAside)
 	require.NoError(t, tree.discardUnusedTables()) // waits for one that is renaming the last file
-	require.Len(t, filesOf(t, disk, "db", base.DamagedSuffix), maxQuarantined+3, "none is healed")
-	require.NoError(t, tree.Healed(tree.Damaged()...))
+	require.Len(t, filesOf(t, disk, "db", base.DamagedSuffix), maxQuarantined+3, "none is recovered")
+	require.NoError(t, tree.MarkRecovered(tree.Damaged()...))
 	require.Len(t, filesOf(t, disk, "db", base.DamagedSuffix), maxQuarantined)
 }
 
@@ -325,7 +325,7 @@ func TestDamagedLog(t *testing.T) {
 				damaged++
 				_, _, err := tree.Get(key(1))
 				require.ErrorIs(t, err, ErrCorrupt, "%s: every token is damaged", what)
-				require.NoError(t, tree.Healed(tree.Damaged()...))
+				require.NoError(t, tree.MarkRecovered(tree.Damaged()...))
 			} else {
 				require.NoError(t, alone, what)
 			}
@@ -521,7 +521,7 @@ func TestLostLog(t *testing.T) {
 	}
 	tree = open(t, isolating(disk))
 	require.Len(t, tree.Damaged(), 1)
-	require.NoError(t, tree.Healed(tree.Damaged()...))
+	require.NoError(t, tree.MarkRecovered(tree.Damaged()...))
 	c := fill(t, tree, 1000, 3)
 	killed := disk.CrashSynced()
 	require.NoError(t, tree.Close())
@@ -631,7 +631,7 @@ func TestUnreadable(t *testing.T) {
 			if isolate {
 				require.Len(t, tree.Damaged(), 1)
 				require.NoError(t, tree.Compact(t.Context()))
-				require.NoError(t, tree.Healed(tree.Damaged()...))
+				require.NoError(t, tree.MarkRecovered(tree.Damaged()...))
 				for k := range c {
 					_, _, err := tree.Get([]byte(k))
 					require.NoError(t, err)
@@ -647,7 +647,7 @@ func TestUnreadable(t *testing.T) {
 }
 
 // TestDoubt: what may be missing is refused like what was lost with a file, also
-// after a reopening, until it is healed.
+// after a reopening, until it is recovered.
 func TestDoubt(t *testing.T) {
 	disk := vfs.NewMem(1)
 	tree := open(t, isolating(disk))
@@ -665,8 +665,8 @@ func TestDoubt(t *testing.T) {
 	require.Equal(t, len(c), c.truthful(t, "reopened", tree))
 	more := fill(t, tree, 100, 3) // has another file number
 	require.NoError(t, tree.Flush())
-	require.NoError(t, tree.Healed(tree.Damaged()...))
-	c.plus(more).whole(t, "healed", tree)
+	require.NoError(t, tree.MarkRecovered(tree.Damaged()...))
+	c.plus(more).whole(t, "recovered", tree)
 	require.NoError(t, tree.Close())
 }
 

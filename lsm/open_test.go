@@ -109,7 +109,7 @@ func TestMalformedGroup(t *testing.T) {
 	damaged := tree.Damaged()
 	require.Len(t, damaged, 1)
 	require.Equal(t, next, damaged[0].File)
-	require.NoError(t, tree.Healed(damaged...))
+	require.NoError(t, tree.MarkRecovered(damaged...))
 	requireGet(t, tree, key(1), "v")
 	require.NoError(t, tree.Close())
 	tree = open(t, isolating(disk))

@@ -52,9 +52,9 @@ func Forgotten(local, remote Record, gcHorizon vclock.Dot) (removal Record, loca
 	return FromSet(theirs), true, nil
 }
 
-// Heals reports whether enough of a partition's owners are complete (have lost no data) to recover every write that
-// a majority acknowledged. With n owners and a majority of W, that takes n-W+1 complete owners.
-func Heals(owners, completeOwners int) (canRecoverAllWrites bool) {
+// CanRecover reports whether enough of a partition's owners are complete (have lost no data) to recover every write
+// that a majority acknowledged. With n owners and a majority of W, that takes n-W+1 complete owners.
+func CanRecover(owners, completeOwners int) (canRecoverAllWrites bool) {
 	return completeOwners >= owners-owners/2
 }
 

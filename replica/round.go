@@ -14,8 +14,8 @@ import (
 //
 // A step starts once all owners have answered the previous step with OK.
 //
-// RoundHeal is sent outside a round, by an owner that is about to recover lost data from the other owners. A write
-// that the sender acknowledged may still be on its way to them, and the recovery would miss it. RoundHeal makes
+// RoundRecover is sent outside a round, by an owner that is about to recover lost data from the other owners. A write
+// that the sender acknowledged may still be on its way to them, and the recovery would miss it. RoundRecover makes
 // them reject such late writes. An owner replies Damaged if it has lost data too.
 //
 // RoundFloor goes to every member before a round. It keeps the horizon below all undelivered sloppy-quorum hints. A
@@ -25,7 +25,7 @@ const (
 	RoundPromise = 1
 	RoundMerge   = 2
 	RoundRecord  = 3
-	RoundHeal    = 4
+	RoundRecover = 4
 	RoundFloor   = 5
 )
 
@@ -111,7 +111,7 @@ func DecodeRoundStep(b []byte) (RoundStep, error) {
 // Lost is a bitmap of partitions, and is set only with status Damaged:
 //   - In reply to [RoundPromise], it lists the partitions in which the owner may lack data. The sender can retry
 //     without them.
-//   - In reply to [RoundHeal], it lists the partitions in which the owner may have lost even synced writes.
+//   - In reply to [RoundRecover], it lists the partitions in which the owner may have lost even synced writes.
 type RoundReply struct {
 	Reply
 	Lost []byte

@@ -179,7 +179,7 @@ func (s *endedSearch) follow(at endedState) {
 		}
 	}
 	if at.lacking != 0 {
-		s.healOwner(at)
+		s.recoverOwner(at)
 	}
 	s.round(at)
 }
@@ -230,9 +230,9 @@ func (s *endedSearch) hurtOwner(at endedState, i int) {
 	s.add(n)
 }
 
-// healOwner has the others promise up to what may have been lost, and the owner merge with
+// recoverOwner has the others promise up to what may have been lost, and the owner merge with
 // them.
-func (s *endedSearch) healOwner(at endedState) {
+func (s *endedSearch) recoverOwner(at endedState) {
 	n := at
 	i := int(n.lacking) - 1
 	o := &n.owners[i]

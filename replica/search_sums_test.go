@@ -14,7 +14,7 @@ import (
 // place all the same, so duplicates, coarse slots and older peers are covered.
 
 // sumRules are what may be left out of the rule. That a loss makes sums unknown is not among them:
-// of three owners one heals from both others, so the search would not miss it.
+// of three owners one recovers from both others, so the search would not miss it.
 type sumRules struct {
 	start  bool // a start makes the sums unknown, not zero
 	move   bool // so does a new epoch

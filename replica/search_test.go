@@ -14,7 +14,7 @@ import (
 )
 
 // The search below walks through all states of one key at three owners, with what is
-// decided by the code of this package: Judge, Join, Gone, Read, Forgotten, Heals.
+// decided by the code of this package: Judge, Join, Gone, Read, Forgotten, CanRecover.
 // Messages take any time and any order, so what a search leaves out is only that they are
 // lost, which is a message that never comes.
 
@@ -72,7 +72,7 @@ type searchState struct {
 	// Damage: one owner loses its newest record, once.
 	had              [searchOwners]uint8 // sets of writes that its tables may have
 	hurt             uint8               // the owner, from 1; 0: none so far
-	healing, void    bool                // it is incomplete; the round began before
+	recovering, void bool                // it is incomplete; the round began before
 	asOf             uint8               // all that it may have acknowledged
 	yielded, fetched uint8               // owners
 	low              uint8               // the lowest horizon of those that it has fetched from
@@ -163,7 +163,7 @@ func (s *search) join(n *searchState, i int, w uint8) {
 }
 
 // lacking reports whether owner i lost data and is not whole again.
-func (n *searchState) lacking(i int) bool { return n.healing && int(n.hurt) == i+1 }
+func (n *searchState) lacking(i int) bool { return n.recovering && int(n.hurt) == i+1 }
 
 // acknowledge notes that write w is at owner i, or in a hint that counts.
 func (n *searchState) acknowledge(w uint8) {
@@ -192,7 +192,7 @@ func (s *search) add(n searchState) {
 	if n.hurt != 0 { // once only
 		n.had = [searchOwners]uint8{}
 	}
-	if !n.healing {
+	if !n.recovering {
 		n.asOf, n.yielded, n.fetched, n.low = 0, 0, 0, 0
 	}
 	s.walk.add(n)
@@ -248,8 +248,8 @@ func (s *search) follow(at searchState) {
 			s.hurt(at, i)
 		}
 	}
-	if at.healing {
-		s.heal(at)
+	if at.recovering {
+		s.recoverStep(at)
 	}
 	s.round(at)
 	s.upset(at)
@@ -292,7 +292,7 @@ func (s *search) hurt(at searchState, i int) {
 		n := at
 		n.holds[i], n.recorded[i] = left, 0
 		n.had[i] &= 1<<(left+1) - 1
-		n.hurt, n.healing, n.void, n.asOf = uint8(i+1), true, n.step > 0, n.issued
+		n.hurt, n.recovering, n.void, n.asOf = uint8(i+1), true, n.step > 0, n.issued
 		n.low = s.writes
 		if s.sums.kept {
 			n.sums.forget(i)
@@ -301,9 +301,9 @@ func (s *search) hurt(at searchState, i int) {
 	}
 }
 
-// heal has the owner that lost data go on by one step: the others promise in turn, it
+// recoverStep has the owner that lost data go on by one step: the others promise in turn, it
 // exchanges with them in turn, and is whole.
-func (s *search) heal(at searchState) {
+func (s *search) recoverStep(at searchState) {
 	i := int(at.hurt) - 1
 	// It waits for longer than a read that counts on its answer may take.
 	if s.rules.again && at.backed>>i&1 == 1 {
@@ -311,7 +311,7 @@ func (s *search) heal(at searchState) {
 		at.reads--
 	}
 	enough := func(owners uint8) bool {
-		return replica.Heals(searchOwners, bits.OnesCount8(owners)) || !s.rules.quorum && owners != 0
+		return replica.CanRecover(searchOwners, bits.OnesCount8(owners)) || !s.rules.quorum && owners != 0
 	}
 	for j := range searchOwners {
 		n := at
@@ -365,11 +365,11 @@ func (s *search) fetch(n *searchState, i, j int) {
 }
 
 func (n *searchState) whole(i int) {
-	n.recorded[i], n.promised[i], n.healing = n.low, max(n.promised[i], n.asOf), false
+	n.recorded[i], n.promised[i], n.recovering = n.low, max(n.promised[i], n.asOf), false
 }
 
 // settle looks at what comes of a state when faults end, and no client writes: hints are
-// handed over, the owner that lost data heals, all exchange. All then hold the same, and
+// handed over, the owner that lost data recovers, all exchange. All then hold the same, and
 // nothing that was acknowledged is lost or deleted again.
 func (s *search) settle(n searchState) {
 	at := n
@@ -390,7 +390,7 @@ func (s *search) settle(n searchState) {
 			}
 		}
 	}
-	if n.healing {
+	if n.recovering {
 		i := int(n.hurt) - 1
 		for j := range searchOwners {
 			if j != i && n.fetched>>j&1 == 0 {
@@ -514,7 +514,7 @@ func (s *search) round(at searchState) {
 		s.add(n)
 	}
 	// An owner that lost data since the round began ends it.
-	out := func(i int) bool { return s.rules.incomplete && int(n.hurt) == i+1 && (n.healing || n.void) }
+	out := func(i int) bool { return s.rules.incomplete && int(n.hurt) == i+1 && (n.recovering || n.void) }
 	switch k := int(at.step) - 1; {
 	case k < 0 && (at.rounds == s.rounds || at.issued == 0):
 		return
@@ -567,7 +567,7 @@ func (s *search) round(at searchState) {
 	s.add(n)
 }
 
-// TestSearchDamage: nor when an owner loses data and heals, or hints count; nothing that
+// TestSearchDamage: nor when an owner loses data and recovers, or hints count; nothing that
 // was acknowledged is lost, nothing deleted comes back, and all agree at rest (I1, I3, I5).
 // A put and a delete, a round, and beside damage a read that repairs. Under
 // KVSTORE_TORTURE=1 any owner may lose data, else the first.

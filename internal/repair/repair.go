@@ -24,7 +24,7 @@ type DataLossEvent struct {
 
 // DataLossCallbacks holds the functions to call when data loss is detected and when it is recovered. They must not
 // block.
-type DataLossCallbacks struct{ Damaged, Healed func(DataLossEvent) }
+type DataLossCallbacks struct{ Damaged, Recovered func(DataLossEvent) }
 
 // Repair runs one node's anti-entropy, tombstone GC coordination and recovery from data loss. It also answers the
 // other nodes' requests for these.
@@ -32,7 +32,7 @@ type Repair struct {
 	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct {
 		Exchanges, FailedExchanges, Bytes, Tokens, Sent, Received atomic.Uint64
-		ServedRecords, FailedRounds, Damages, Healed, Missing     atomic.Uint64
+		ServedRecords, FailedRounds, Damages, Recovered, Missing  atomic.Uint64
 	}
 
 	life    *run.Lifecycle

@@ -192,9 +192,9 @@ func TestKeysRewrite(t *testing.T) {
 	}
 }
 
-// TestFailedHeal: a heal whose end cannot be saved leaves no horizon behind. With one, the
+// TestFailedRecovery: a recovery whose end cannot be saved leaves no horizon behind. With one, the
 // next attempt could not delete what the other owners have purged.
-func TestFailedHeal(t *testing.T) {
+func TestFailedRecovery(t *testing.T) {
 	s := open(t)
 	enter(t, s, "abc")
 	require.NoError(t, s.Damage.MarkStaleDirectory("a test"))

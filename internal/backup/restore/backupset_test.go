@@ -279,7 +279,7 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 			for i := range backups {
 				c.Restart(i)
 			}
-			for i := range 3 { // or one would heal from those that are not exposed yet
+			for i := range 3 { // or one would recover from those that are not exposed yet
 				c.Cut(i, (i+1)%3)
 				c.Cut((i+1)%3, i)
 			}

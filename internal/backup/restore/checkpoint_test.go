@@ -163,7 +163,7 @@ func three(t *testing.T, dir string) (dbs []*kvstore.DB, reopen func(i int, dir 
 	return dbs, reopen
 }
 
-// whole waits until a node has healed and holds what another one does.
+// whole waits until a node has recovered and holds what another one does.
 func whole(t *testing.T, db, like *kvstore.DB) {
 	t.Helper()
 	require.Eventually(t, func() bool {

@@ -54,7 +54,7 @@ func TestSimWrongClockAtBootLeavesNoTrace(t *testing.T) {
 					}
 					time.Sleep(10 * time.Second)
 					c.Skew(1, 0)
-					sim.WaitUntil(c, time.Minute, "the node heals", well)
+					sim.WaitUntil(c, time.Minute, "the node recovers", well)
 					require.Less(t, probe.ClockUpperBound(c.Node(1).DB()),
 						probe.Store(c.Node(0).DB()).Clock.TimestampAtNowPlus(time.Minute))
 				})

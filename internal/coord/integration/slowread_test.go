@@ -16,12 +16,12 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-func TestSimSlowReadAcrossAHeal(t *testing.T) { require.NoError(t, slowReadAcrossAHeal(t)) }
+func TestSimSlowReadAcrossARecovery(t *testing.T) { require.NoError(t, slowReadAcrossARecovery(t)) }
 
-// slowReadAcrossAHeal: of five owners, A and B have a write that is in doubt, and answer a read with it.
-// A loses it, heals without it, and joins D and E in re-proposing the key without it. Only then does the read
+// slowReadAcrossARecovery: of five owners, A and B have a write that is in doubt, and answer a read with it.
+// A loses it, recovers without it, and joins D and E in re-proposing the key without it. Only then does the read
 // reach C, to which repair has brought the write. Three have shown it, but it never takes effect.
-func slowReadAcrossAHeal(t *testing.T) (err error) {
+func slowReadAcrossARecovery(t *testing.T) (err error) {
 	const a, b, c, d, e, reader, late = 0, 1, 2, 3, 4, 5, 8 * time.Second
 	var delay atomic.Int64 // from the reader to C
 	configure := func(i int, o *kvstore.Options) { o.N, o.Partitions, o.Proxy = 5, 16, i == reader }
@@ -56,7 +56,7 @@ func slowReadAcrossAHeal(t *testing.T) (err error) {
 		_, lost := probe.MarkPartitionLost(db(cl, a), "key")
 		require.NoError(t, lost)
 		for time.Sleep(late / 8); db(cl, a).Metrics().Incomplete > 0; time.Sleep(10 * time.Millisecond) {
-			require.Less(t, cl.Now()-began, late, "the heal")
+			require.Less(t, cl.Now()-began, late, "the recovery")
 		}
 		sever(c, a, d, e)
 		absent(t, db(cl, a), "key", kvstore.Strong)

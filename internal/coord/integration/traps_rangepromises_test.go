@@ -168,9 +168,9 @@ func missedBehindHorizon(crashFirst bool) func(*testing.T, *kvtest.Cluster) erro
 	}
 }
 
-// healWithoutTheBallot is forgottenBallot among five owners. Node 2 loses its disk, and heals without node 4, which
-// alone has the ballot's record.
-func healWithoutTheBallot(t *testing.T, c *kvtest.Cluster) error {
+// recoveryWithoutTheBallot is forgottenBallot among five owners. Node 2 loses its disk, and recovers without node 4,
+// which alone has the ballot's record.
+func recoveryWithoutTheBallot(t *testing.T, c *kvtest.Cluster) error {
 	put(t, db(c, 0), "key", "open", kvstore.All)
 	c.Partition([]int{0, 1}, []int{2, 3}, []int{4})
 	copyTo(t, c, 0, "key", plainRecord(c, 0, 0, "paid"))
@@ -180,7 +180,7 @@ func healWithoutTheBallot(t *testing.T, c *kvtest.Cluster) error {
 	c.LoseDisk(2)
 	c.Partition([]int{4})
 	c.Restart(2)
-	sim.WaitUntil(c, 10*time.Minute, "node 2 has healed", func() bool {
+	sim.WaitUntil(c, 10*time.Minute, "node 2 has recovered", func() bool {
 		return probe.Cluster(db(c, 2)).Ready() && db(c, 2).Metrics().Incomplete == 0
 	})
 	c.Partition([]int{3}, []int{4})
@@ -195,7 +195,7 @@ func TestSimReadsAfterCrashWithoutBallots(t *testing.T) {
 	for name, before := range map[string]func(*testing.T, *kvtest.Cluster){
 		"no strong call was ever made": func(t *testing.T, c *kvtest.Cluster) {
 			c.Crash(1)
-			c.LoseDisk(1) // A heal leaves a range promise too.
+			c.LoseDisk(1) // A recovery leaves a range promise too.
 			c.Restart(1)
 			awaitWhole(c)
 			put(t, db(c, 0), "key", "old", kvstore.All)

@@ -45,7 +45,7 @@ var traps = map[string]trap{
 	"reads after a crash and a lone write":    {spring: readBesideALoneWrite(readInAllWays)},
 	"a horizon passes a missed write":         {spring: missedBehindHorizon(false)},
 	"a horizon passes one after a crash":      {spring: missedBehindHorizon(true)},
-	"a heal leaves out a ballot":              {options: kvtest.Options{Nodes: 5, Configure: replicas(5)}, spring: healWithoutTheBallot},
+	"a recovery leaves out a ballot":          {options: kvtest.Options{Nodes: 5, Configure: replicas(5)}, spring: recoveryWithoutTheBallot},
 	"a put is too late for a counter":         {spring: putTooLateForCounter},
 	"puts beside a busy counter":              {spring: putsBesideBusyCounter},
 	"a refusal beside a write":                {options: kvtest.Options{Nodes: 5}, spring: refusalBesideAWrite},

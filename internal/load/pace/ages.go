@@ -99,7 +99,7 @@ func (l *JobActivityTracker) HasPriorityWork(now time.Time) bool {
 // Tombstone GC waits for these transfers, and is far overdue when a long one ends. Without a gradual start, all
 // nodes would then compare their data at full speed, and delay the application's calls.
 func (l *JobActivityTracker) CooldownAfterTransfer(now time.Time) (factor float64) {
-	for _, job := range []JobKind{Move, Heal} {
+	for _, job := range []JobKind{Move, Recover} {
 		endedAt := l[job].until.Add(-inactivityTimeout)
 		sinceEnd := now.Sub(endedAt)
 		length := min(cooldownFactor*endedAt.Sub(l[job].since), maxCooldown)

@@ -26,7 +26,7 @@ func TestLedger(t *testing.T) {
 func TestRestEndsWhenTheDebtIsOverdue(t *testing.T) {
 	const step = 4 * time.Second
 	now, least := time.Unix(100, 0), RateLimit{Share: minShare}
-	for job, want := range map[JobKind]time.Duration{Routine: 15 * step, Move: 15 * step, CatchUp: 30 * time.Second, Verify: 5 * time.Second, Heal: step} {
+	for job, want := range map[JobKind]time.Duration{Routine: 15 * step, Move: 15 * step, CatchUp: 30 * time.Second, Verify: 5 * time.Second, Recover: step} {
 		var l JobActivityTracker
 		l.MarkJobActive(now, job)
 		require.Equal(t, want, l.SchedulePause(now, job, least, step), "job %d", job)
@@ -45,7 +45,7 @@ func TestEndlessCatchUpLosesItsPriority(t *testing.T) {
 
 func TestGCSpeedsUpGraduallyAfterATransfer(t *testing.T) {
 	ended := time.Unix(100_000, 0)
-	for _, transfer := range []JobKind{Move, Heal} {
+	for _, transfer := range []JobKind{Move, Recover} {
 		for _, c := range []struct {
 			name            string
 			took, sinceEnd  time.Duration

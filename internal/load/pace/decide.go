@@ -12,8 +12,8 @@ const (
 	Move
 	// Verify compares all records between replicas, daily or on request.
 	Verify
-	// Heal recovers data that a replica has lost, through anti-entropy or streaming.
-	Heal
+	// Recover fetches data that a replica has lost, through anti-entropy or streaming.
+	Recover
 	// CatchUp delivers the writes that a replica has missed, through hints or anti-entropy.
 	CatchUp
 	// Round is a round of tombstone GC, which reconciles replicas so that old tombstones can be purged.
@@ -43,7 +43,7 @@ var jobPolicies = [numJobs]struct {
 	Move:   {150 * time.Second, 0.25},
 	Verify: {5 * time.Second, 0.5},
 	// Recovery has a deadline of 0, so it gets its full share at once. It is urgent because a replica is missing.
-	Heal:    {0, 0.5},
+	Recover: {0, 0.5},
 	CatchUp: {30 * time.Second, 1},
 	// Tombstone GC rounds are due every 30 s, and count as overdue 10 s later.
 	Round: {40 * time.Second, 1},
@@ -167,7 +167,7 @@ func (l NodeLoad) spareCapacityFor(job JobKind) (fractionOfTime float64) {
 	reserve := idleCoreReserve * l.Cores
 	delay := l.worstApplicationDelay()
 	switch {
-	case job == Heal || job == CatchUp:
+	case job == Recover || job == CatchUp:
 		return min(repairIdleFactor*l.IdleCores, 1) * latencyHeadroom(delay, maxWriteDelay)
 	case !job.isLowPriority():
 		return min(idleFactor*(l.IdleCores-reserve), 1) * latencyHeadroom(delay, maxWriteDelay)

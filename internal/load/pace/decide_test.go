@@ -24,7 +24,7 @@ func TestShareOfTheTime(t *testing.T) {
 		{"housekeeping leaves half a core idle", Routine, 0, 0, 0.25, minShare, 1},
 		{"housekeeping uses the rest", Routine, 0, 0, 0.4, 0.6, 1},
 		{"catching up uses the reserve", CatchUp, 0, 0, idleCoreReserve, 0.375, 1},
-		{"a rebuild uses the reserve", Heal, 0, 0, 0.125, 0.75, 1},
+		{"a rebuild uses the reserve", Recover, 0, 0, 0.125, 0.75, 1},
 		{"only the reserve", Routine, 0, 0, idleCoreReserve, minShare, minShare},
 		{"idle cores and a slow log", Move, 0, 25 * ms, 0.99, 0.5, 0.5},
 		{"idle cores and a strained log", Move, 0, s, 0.99, minShare, minShare},
@@ -36,7 +36,7 @@ func TestShareOfTheTime(t *testing.T) {
 		{"an old move slows down for waiting callers", Move, time.Hour, 5 * ms, 0, 0.375, 0.375},
 		{"an old move keeps a quarter of the time", Move, time.Hour, s, 0, 0.25, 0.25},
 		{"an old move takes what is idle too", Move, 24 * time.Hour, 0, 0.25, 0.75, 1},
-		{"a heal presses at once", Heal, 0, s, 0, 0.5, 0.5},
+		{"a recovery presses at once", Recover, 0, s, 0, 0.5, 0.5},
 		{"new hints", CatchUp, 0, 0, 0, minShare, minShare},
 		{"hints that take long", CatchUp, 15 * s, 0, 0, 0.5, 0.5},
 		{"overdue hints", CatchUp, time.Minute, 0, 0, 1, 1},
@@ -99,7 +99,7 @@ func TestGrant(t *testing.T) {
 
 func TestHousekeepingYieldsToMissingCopies(t *testing.T) {
 	l := NodeLoad{HasActiveCallers: true, Cores: 2, IdleCores: 1, HasPriorityWork: true}
-	for _, job := range []JobKind{Move, Heal, CatchUp, Archive} {
+	for _, job := range []JobKind{Move, Recover, CatchUp, Archive} {
 		assert.EqualValues(t, 1, RateLimitFor(l, job, 0).Share, "job %d", job)
 	}
 	assert.Equal(t, minOutrankedShare, RateLimitFor(l, Routine, time.Hour).Share)

@@ -99,7 +99,7 @@ func TestSimDamagedTable(t *testing.T) {
 }
 
 // TestSimDamagedAtRest: the same without any client after the damage. It is found by
-// reading the tables in the background, and survives a restart before it is healed.
+// reading the tables in the background, and survives a restart before it is recovered.
 func TestSimDamagedAtRest(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		fillTables(c, 60)
@@ -179,7 +179,7 @@ func TestSimDamagedAndApart(t *testing.T) {
 }
 
 // TestSimDamagedExchange: what a damaged owner lacks is not sent to it with each routine
-// exchange, for as long as it cannot heal.
+// exchange, for as long as it cannot recover.
 func TestSimDamagedExchange(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		const keys = 300
@@ -188,7 +188,7 @@ func TestSimDamagedExchange(t *testing.T) {
 			sim.CorruptFile(c, 1, name)
 		}
 		meet(c, 1, keys)
-		c.Partition([]int{2}) // without it node 1 cannot heal
+		c.Partition([]int{2}) // without it node 1 cannot recover
 		time.Sleep(30 * time.Second)
 		before := [2]kvstore.Metrics{c.Node(0).DB().Metrics(), c.Node(1).DB().Metrics()}
 		time.Sleep(time.Minute)

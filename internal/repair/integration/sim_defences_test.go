@@ -138,12 +138,12 @@ func TestSimDamageDefences(t *testing.T) {
 		run     func(c *kvtest.Cluster) ([]kvtest.Violation, int)
 	}{
 		{"an older copy is found out", defences.OldCopy, kvtest.Options{}, oldDirectory},
-		{"what others forgot is dropped", defences.HealDrop, kvtest.Options{}, oldDirectory},
-		{"enough others", defences.HealQuorum, kvtest.Options{}, missedByTwo},
-		{"enough others in the data centre", defences.HealQuorum, kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
+		{"what others forgot is dropped", defences.RecoveryDrop, kvtest.Options{}, oldDirectory},
+		{"enough others", defences.RecoveryQuorum, kvtest.Options{}, missedByTwo},
+		{"enough others in the data centre", defences.RecoveryQuorum, kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
 			o.DataCenter, o.Read, o.Write = fmt.Sprint("dc", i/3), kvstore.LocalQuorum, kvstore.LocalQuorum
 		}}, missedByTwo},
-		{"the others close first", defences.HealCloses, apart, acknowledgedTwice(&far)},
+		{"the others close first", defences.RecoveryCloses, apart, acknowledgedTwice(&far)},
 		{"a slow read looks again", defences.LookAgain, apart, lostMeanwhile(&far)},
 		{"an incomplete owner", defences.Incomplete, kvtest.Options{}, missedByTwo},
 	} {
@@ -176,7 +176,7 @@ func TestSimDamageDefences(t *testing.T) {
 	}
 }
 
-// missedByTwo gives the violations of a run in which a node heals with one of the others
+// missedByTwo gives the violations of a run in which a node recovers with one of the others
 // that has missed a write, while the one that has it is away.
 func missedByTwo(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 	const keys = 20
@@ -203,7 +203,7 @@ func missedByTwo(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 }
 
 // acknowledgedTwice gives the violations of a run in which one owner acknowledges a
-// write, loses it and heals before the write comes to the second one.
+// write, loses it and recovers before the write comes to the second one.
 func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 	return func(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 		sim.AwaitMembers(c, 4)
@@ -225,7 +225,7 @@ func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Viol
 			sim.CorruptFile(c, 0, name)
 		}
 		_, _ = c.Node(0).Get(ctx, key, kvstore.One)
-		time.Sleep(4 * time.Second) // it has healed
+		time.Sleep(4 * time.Second) // it has recovered
 		require.Zero(c.T, sim.CountIncompletePartitions(c))
 		require.NotZero(c.T, c.Node(0).DB().Metrics().Healed)
 		<-done
@@ -239,7 +239,7 @@ func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Viol
 }
 
 // lostMeanwhile gives the violations of a run in which a read finds a write at one owner,
-// which loses it and heals before the second one has it back from the read.
+// which loses it and recovers before the second one has it back from the read.
 func lostMeanwhile(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 	return func(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 		sim.AwaitMembers(c, 4)
@@ -266,7 +266,7 @@ func lostMeanwhile(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violatio
 		}
 		for range c.Node(0).DB().Scan(ctx, kvstore.One) { // a Get would find it in the cache
 		}
-		time.Sleep(1500 * time.Millisecond) // it has healed
+		time.Sleep(1500 * time.Millisecond) // it has recovered
 		require.Zero(c.T, sim.CountIncompletePartitions(c))
 		require.NotZero(c.T, c.Node(0).DB().Metrics().Healed)
 		putAlone(c, 1, key, 2)

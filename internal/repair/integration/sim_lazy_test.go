@@ -91,11 +91,11 @@ func TestSimLazyStorm(t *testing.T) {
 // synced is served by all soon, and what had been deleted is not; the loss is reported.
 // While one is still away nobody pretends to know.
 func TestSimLazyBlackout(t *testing.T) {
-	var healed, lossy atomic.Int64
+	var recovered, lossy atomic.Int64
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		lazily(o)
 		o.Events = &kvstore.EventListener{Healed: func(i kvstore.DamageInfo) {
-			healed.Add(1)
+			recovered.Add(1)
 			if i.Lost {
 				lossy.Add(1)
 			}
@@ -128,7 +128,7 @@ func TestSimLazyBlackout(t *testing.T) {
 		require.NotErrorIs(c.T, err, kvstore.ErrNotFound)
 		c.Restart(2)
 		sim.AwaitDataRecovered(c, time.Minute)
-		require.NotZero(c.T, healed.Load())
+		require.NotZero(c.T, recovered.Load())
 		require.NotZero(c.T, lossy.Load())
 		c.Settle()
 		for i := range keys {
@@ -169,7 +169,7 @@ func TestSimLazyAlone(t *testing.T) {
 }
 
 // TestSimLazyRestart: a node that is closed has synced all, and is whole when it starts
-// again. One that lost power says so once, and is whole when it was healed and closed.
+// again. One that lost power says so once, and is whole when it was recovered and closed.
 func TestSimLazyRestart(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {

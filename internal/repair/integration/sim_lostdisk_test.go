@@ -556,7 +556,7 @@ func TestSimFillOlderCopy(t *testing.T) {
 		o.Partitions = 64
 		sim.DelayTableReads(o, &delay)
 	}}
-	needed(t, defences.HealDrop, o, func(c *kvtest.Cluster) int {
+	needed(t, defences.RecoveryDrop, o, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
 		time.Sleep(sim.TwoRounds)
 		delay.Store(int64(500 * time.Millisecond))
@@ -575,7 +575,7 @@ func TestSimFillOlderCopy(t *testing.T) {
 		c.Restart(2)
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)
-		require.Zero(c.T, c.Node(2).DB().Metrics().ExchangeTokens, "it has not healed by pages")
+		require.Zero(c.T, c.Node(2).DB().Metrics().ExchangeTokens, "it has not recovered by pages")
 		return sim.CountLiveKeys(c, 2, keys)
 	})
 }

@@ -68,9 +68,9 @@ func TestSimMergeIsSynced(t *testing.T) {
 	})
 }
 
-// TestSimHealTakesLowestHorizon: a round has ended at only one of the sources of a heal. What the other one has
+// TestSimRecoveryTakesLowestHorizon: a round has ended at only one of the sources of a recovery. What the other one has
 // sent is not known to be settled behind the higher horizon, so it must still be compared.
-func TestSimHealTakesLowestHorizon(t *testing.T) {
+func TestSimRecoveryTakesLowestHorizon(t *testing.T) {
 	byHand(t, nil, func(c *kvtest.Cluster, step func(int, byte) error) {
 		for node := range 3 {
 			require.NoError(c.T, step(node, replica.RoundMerge))

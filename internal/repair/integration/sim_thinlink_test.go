@@ -77,8 +77,8 @@ func TestSimLongStepEndsWithItsMember(t *testing.T) {
 	})
 }
 
-// TestSimHealGoesOnWhereItWas takes a source away more often than a heal could end.
-func TestSimHealGoesOnWhereItWas(t *testing.T) {
+// TestSimRecoveryGoesOnWhereItWas takes a source away more often than a recovery could end.
+func TestSimRecoveryGoesOnWhereItWas(t *testing.T) {
 	var slow atomic.Bool
 	o := &kvtest.Options{Stall: time.Hour, Configure: func(i int, o *kvstore.Options) {
 		o.Partitions, o.MemoryBytes = 4, 2<<20
@@ -112,8 +112,8 @@ func TestSimHealGoesOnWhereItWas(t *testing.T) {
 	})
 }
 
-// TestSimHealWithSourcesThatOutlastARequest has busy sources whose syncs take longer than MaxRequest.
-func TestSimHealWithSourcesThatOutlastARequest(t *testing.T) {
+// TestSimRecoveryWithSourcesThatOutlastARequest has busy sources whose syncs take longer than MaxRequest.
+func TestSimRecoveryWithSourcesThatOutlastARequest(t *testing.T) {
 	o := &kvtest.Options{Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.MaxRequest, o.Partitions = time.Second, 4 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()

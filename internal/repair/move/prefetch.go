@@ -368,11 +368,11 @@ const (
 // rebalancing. A move that replaces a lost owner counts as recovery, because replicas are missing until it ends.
 func throttleCategory(e *topology.Epoch, isRebuild bool) pace.JobKind {
 	if isRebuild {
-		return pace.Heal
+		return pace.Recover
 	}
 	for i := range e.Members {
 		if e.Standing(i).Lost && e.Members[i].Weight > 0 {
-			return pace.Heal
+			return pace.Recover
 		}
 	}
 	return pace.Move
@@ -388,7 +388,7 @@ func (m *Mover) isMoveUrgent() bool {
 // throttlePageBytes returns how much of a full page this node currently wants to send or receive. Pages normally
 // shrink under client load, but keep their full size when lost data is rebuilt.
 func (m *Mover) throttlePageBytes(job pace.JobKind, full uint64) uint64 {
-	if job == pace.Heal || m.isMoveUrgent() {
+	if job == pace.Recover || m.isMoveUrgent() {
 		return full
 	}
 	// With less than half, throttled streaming would spend most of its time on overhead: each page costs every sender

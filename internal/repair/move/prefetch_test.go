@@ -18,7 +18,7 @@ func TestReplacingALostOwnerIsPacedAsRecovery(t *testing.T) {
 		lost bool
 		want pace.JobKind
 	}{
-		{"lost owner", ring.Node{Weight: 1}, true, pace.Heal},
+		{"lost owner", ring.Node{Weight: 1}, true, pace.Recover},
 		{"leaving owner", ring.Node{Weight: 1}, false, pace.Move},
 		{"lost proxy", ring.Node{}, true, pace.Move},
 	} {
@@ -27,7 +27,7 @@ func TestReplacingALostOwnerIsPacedAsRecovery(t *testing.T) {
 			Standings: []topology.Standing{{Leaving: true, Lost: test.lost}},
 		}
 		require.Equal(t, test.want, throttleCategory(e, false), test.name)
-		require.Equal(t, pace.Heal, throttleCategory(e, true), test.name)
+		require.Equal(t, pace.Recover, throttleCategory(e, true), test.name)
 	}
 }
 

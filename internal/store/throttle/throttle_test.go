@@ -119,12 +119,12 @@ func TestHousekeepingPausesDuringOtherJobs(t *testing.T) {
 			return th.PauseDurationAfterWork(pace.Round, time.Millisecond) > 0
 		}
 		require.False(t, roundPauses())
-		for job, endsWithin := range map[pace.JobKind]time.Duration{pace.Heal: time.Second, pace.Archive: time.Second / 10} {
+		for job, endsWithin := range map[pace.JobKind]time.Duration{pace.Recover: time.Second, pace.Archive: time.Second / 10} {
 			time.Sleep(th.PauseDurationAfterWork(job, 2*time.Second))
 			require.True(t, roundPauses(), "job %d is running", job)
 			time.Sleep(endsWithin)
 			require.False(t, th.currentLoad().HasPriorityWork, "job %d has ended", job)
-			if job == pace.Heal {
+			if job == pace.Recover {
 				require.True(t, roundPauses(), "the cooldown lasts twice as long as the recovery")
 				time.Sleep(4*time.Second - endsWithin)
 			}

@@ -91,11 +91,11 @@ func TestSimMixed(t *testing.T) {
 
 // A tally adds up what the nodes did, over the seeds, since their latest start.
 type tally struct {
-	seeds                                      int
-	restamps, writeBacks, spareReads           uint64
-	hints, exchanged, rounds, failures, healed uint64
-	faults                                     map[string]uint64
-	calls, ok                                  map[string]float64 // by the name of the phase
+	seeds                                         int
+	restamps, writeBacks, spareReads              uint64
+	hints, exchanged, rounds, failures, recovered uint64
+	faults                                        map[string]uint64
+	calls, ok                                     map[string]float64 // by the name of the phase
 }
 
 func (s *tally) add(c *kvtest.Cluster, phases []check.LivenessPhase) {
@@ -127,7 +127,7 @@ func (s *tally) add(c *kvtest.Cluster, phases []check.LivenessPhase) {
 		s.hints += m.HintsDelivered
 		s.exchanged += m.ExchangedSent + m.ExchangedReceived
 		s.rounds += m.Rounds
-		s.healed += m.Healed
+		s.recovered += m.Healed
 		s.failures += m.FailedGets + m.FailedWrites
 	}
 }
@@ -139,7 +139,7 @@ func (s *tally) success(phase string) float64 { return s.ok[phase] / s.calls[pha
 func (s *tally) sometimes() map[string]uint64 {
 	all := map[string]uint64{
 		"a write is stamped again": s.restamps, "a read writes back": s.writeBacks, "a read asks one more owner": s.spareReads,
-		"a hint arrives": s.hints, "an exchange brings something": s.exchanged, "a round ends": s.rounds, "a call fails": s.failures, "lost data comes back": s.healed,
+		"a hint arrives": s.hints, "an exchange brings something": s.exchanged, "a round ends": s.rounds, "a call fails": s.failures, "lost data comes back": s.recovered,
 	}
 	maps.Copy(all, s.faults)
 	return all

@@ -82,7 +82,7 @@ func (s *sim) disturbed(o *op) bool {
 	})
 }
 
-// raisedFloor reports whether an owner may have got a floor in a span of time, by a start, a heal or a move.
+// raisedFloor reports whether an owner may have got a floor in a span of time, by a start, a recovery or a move.
 func (s *sim) raisedFloor(from, to time.Duration) bool {
 	return slices.ContainsFunc(s.harms, func(h *harm) bool {
 		restarts := h.hits == process && h.aftermath == redial

@@ -13,7 +13,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// Node 2 loses unsynced writes, and node 1 falls silent before node 2 has healed. Node 1 may now have the only copy
+// Node 2 loses unsynced writes, and node 1 falls silent before node 2 has recovered. Node 1 may now have the only copy
 // of an acknowledged write, so an Update must wait for it. The check of progress has to allow that, although the
 // crash is long ago and two of the three owners are reachable.
 func TestSimProgressNeedsCompleteOwners(t *testing.T) {
@@ -41,7 +41,7 @@ func TestSimProgressNeedsCompleteOwners(t *testing.T) {
 
 		begin("crash", 2)
 		s.mendAll()
-		s.SlowDisk(2, redial) // Node 2 connects to the others, but cannot finish healing.
+		s.SlowDisk(2, redial) // Node 2 connects to the others, but cannot finish recovering.
 		time.Sleep(redial + time.Millisecond)
 		s.SlowDisk(2, 0)
 		begin("silent node", 1)
@@ -51,7 +51,7 @@ func TestSimProgressNeedsCompleteOwners(t *testing.T) {
 		require.Greater(s.T, blocked.end-blocked.start, s.patience(), "%v", blocked)
 		endsInTime(s, k.ops, func(o *op, why string) { s.T.Errorf("%v: %s", o, why) })
 
-		// Once node 2 has healed, the same silence is no excuse.
+		// Once node 2 has recovered, the same silence is no excuse.
 		s.mendAll()
 		s.awaitWhole()
 		begin("silent node", 1)

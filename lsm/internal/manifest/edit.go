@@ -14,15 +14,15 @@ import (
 
 // These tags identify the fields of an encoded edit. They are stored on disk, so existing values must not change.
 const (
-	tagParams   = 1
-	tagNextFile = 2
-	tagLogFrom  = 3
-	tagRemove   = 4
-	tagAdd      = 5
-	tagDamage   = 6
-	tagHeal     = 7
-	tagDrop     = 8
-	tagLogEnd   = 9
+	tagParams    = 1
+	tagNextFile  = 2
+	tagLogFrom   = 3
+	tagRemove    = 4
+	tagAdd       = 5
+	tagDamage    = 6
+	tagRecovered = 7
+	tagDrop      = 8
+	tagLogEnd    = 9
 )
 
 const (
@@ -53,7 +53,7 @@ func appendEdit(dst []byte, p *Params, e Edit) []byte {
 		dst = binary.AppendUvarint(binary.AppendUvarint(dst, tagRemove), id)
 	}
 	for _, d := range e.ClearDamage {
-		dst = appendFileSpan(dst, tagHeal, d)
+		dst = appendFileSpan(dst, tagRecovered, d)
 	}
 	for _, d := range e.Damage {
 		dst = base.AppendDot(appendFileSpan(dst, tagDamage, d.FileSpan), d.MaxDot)
@@ -113,7 +113,7 @@ func decodeEdit(b []byte) (p *Params, e Edit, err error) {
 			e.Add = append(e.Add, d.table())
 		case tagDamage:
 			e.Damage = append(e.Damage, DamagedSpan{FileSpan: d.fileSpan(), MaxDot: d.dot()})
-		case tagHeal:
+		case tagRecovered:
 			e.ClearDamage = append(e.ClearDamage, d.fileSpan())
 		case tagDrop:
 			e.Drop = append(e.Drop, d.fileSpan())

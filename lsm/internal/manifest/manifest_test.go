@@ -265,7 +265,7 @@ func TestAgainstMap(t *testing.T) {
 				lo := rapid.Uint64().Draw(t, "lo")
 				return FileSpan{rapid.Uint64Range(0, 19).Draw(t, "file"), base.Span{Lo: lo, Hi: rapid.Uint64Min(lo).Draw(t, "hi")}}
 			})
-			e.ClearDamage = rapid.SliceOfN(part, 0, 2).Draw(t, "heal")
+			e.ClearDamage = rapid.SliceOfN(part, 0, 2).Draw(t, "recover")
 			for _, p := range rapid.SliceOfN(part, 0, 2).Draw(t, "damage") {
 				e.Damage = append(e.Damage, DamagedSpan{p, vclock.Dot{Stamp: p.Lo}})
 			}

@@ -424,14 +424,14 @@ func TestSimBackupOfTheFirst(t *testing.T) {
 	})
 }
 
-// TestSimHealsOnceReplicated: when N has risen from 1, damage is healed without a restart.
-func TestSimHealsOnceReplicated(t *testing.T) {
+// TestSimRecoversOnceReplicated: when N has risen from 1, damage is recovered without a restart.
+func TestSimRecoversOnceReplicated(t *testing.T) {
 	withData(t, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.N = 1 }}, func(c *kvtest.Cluster) {
 		mustChange(c, 0, kvstore.Change{N: 3})
 		sim.Flush(c, 1)
 		sim.CorruptFile(c, 1, sim.TableFilePaths(c, 1)[0])
 		_ = probe.Scrub(c.Node(1).DB())
-		sim.WaitUntil(c, time.Minute, "the heal", func() bool { return c.Node(1).DB().Metrics().Healed > 0 })
+		sim.WaitUntil(c, time.Minute, "the recovery", func() bool { return c.Node(1).DB().Metrics().Healed > 0 })
 	})
 }
 

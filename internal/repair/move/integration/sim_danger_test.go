@@ -108,8 +108,8 @@ func TestSimAwaitSafeToStop(t *testing.T) {
 	})
 }
 
-// TestSimHealthyOnceHealed: a replacement does not wait for the turns of routine exchanges.
-func TestSimHealthyOnceHealed(t *testing.T) {
+// TestSimHealthyOnceRecovered: a replacement does not wait for the turns of routine exchanges.
+func TestSimHealthyOnceRecovered(t *testing.T) {
 	for _, nodes := range []int{3, 6} {
 		sim.Run(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
 			sim.AwaitStableMembership(c)
@@ -118,7 +118,7 @@ func TestSimHealthyOnceHealed(t *testing.T) {
 			c.LoseDisk(2)
 			c.Restart(2)
 			db := c.Node(2).DB()
-			sim.WaitUntil(c, time.Minute, "the heal", func() bool { return db.Metrics().Healed > 0 && db.Metrics().Incomplete == 0 })
+			sim.WaitUntil(c, time.Minute, "the recovery", func() bool { return db.Metrics().Healed > 0 && db.Metrics().Incomplete == 0 })
 			sim.WaitUntil(c, 3*time.Second, "health", func() bool { return db.Health(ctx) == nil })
 		})
 	}

@@ -123,7 +123,7 @@ func TestSimHorizonsOutlastMove(t *testing.T) {
 		require.Contains(s.T, sim.LocalRecords(s.Cluster, 1), key)
 		_, err := probe.MarkPartitionLost(db, key)
 		require.NoError(s.T, err)
-		sim.WaitUntil(s.Cluster, 10*time.Second, "the heal", func() bool { return db.Metrics().Healed > 0 })
+		sim.WaitUntil(s.Cluster, 10*time.Second, "the recovery", func() bool { return db.Metrics().Healed > 0 })
 		require.Zero(s.T, s.rounds())
 		require.NotContains(s.T, sim.LocalRecords(s.Cluster, 1), key)
 		s.judge(3)
