@@ -8,7 +8,7 @@ func DecodeManyReply(b []byte, keyCount int) (ManyReply, error) {
 	return DecodeManyReplyInto(nil, b, keyCount)
 }
 
-// DecodePulled decodes a page. Keys and values alias encodedPageOfRecords.
-func DecodePulled(encodedPageOfRecords []byte) (Pulled, error) {
-	return DecodePulledInto(nil, encodedPageOfRecords)
+// DecodeStreamPage decodes a page. Keys and values alias encodedPageOfRecords.
+func DecodeStreamPage(encodedPageOfRecords []byte) (StreamPage, error) {
+	return DecodeStreamPageInto(nil, encodedPageOfRecords)
 }

@@ -7,19 +7,19 @@ import (
 )
 
 const (
-	// OpPull asks an old owner for one page of a partition that is being rebalanced. The request is a Pull, and the
-	// reply is a Pulled.
-	OpPull Op = 48
+	// OpStream asks an old owner for one page of a partition that is being rebalanced. The request is a StreamRequest,
+	// and the reply is a StreamPage.
+	OpStream Op = 48
 	// OpReport asks a member for its rebalancing progress. The request is a read request whose key is ignored, and
 	// the reply is a Report.
 	OpReport Op = 49
 )
 
-// A Pull requests one page of data during rebalancing or a rebuild. It selects the records with tokens from Lo to
-// Hi, which must lie in one partition. The encoding is, with sizes in bytes:
+// A StreamRequest requests one page of data during rebalancing or a rebuild. It selects the records with tokens from Lo
+// to Hi, which must lie in one partition. The encoding is, with sizes in bytes:
 //
 //	to 8 | epoch 8 | stamp 8 | lo 8 | hi 8 | above 8 | promise 8 | bytes 8 | largest 8 | (token 8 | sum 8)*
-type Pull struct {
+type StreamRequest struct {
 	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
 	To, Epoch, Stamp uint64
 	Lo, Hi           uint64
@@ -40,12 +40,12 @@ type Pull struct {
 	Have []byte
 	// Blocks allows the reply to contain raw SSTable blocks.
 	Blocks bool
-	// WantsLimits asks the owner to state its PullLimits.
+	// WantsLimits asks the owner to state its StreamLimits.
 	WantsLimits bool
 }
 
-// PullLimits are the sizes that an owner can serve to one requester.
-type PullLimits struct {
+// StreamLimits are the sizes that an owner can serve to one requester.
+type StreamLimits struct {
 	// PageBytes is the size of the largest page.
 	PageBytes uint64
 	// WindowBytes is the combined size of the pages that may be requested at once.
@@ -53,21 +53,21 @@ type PullLimits struct {
 }
 
 const (
-	pullHeaderSize = 9 * 8
-	haveEntrySize  = 16
-	// Pull.Blocks is encoded as a dummy entry at the end of the Pull.Have list.
+	streamRequestHeaderSize = 9 * 8
+	haveEntrySize           = 16
+	// StreamRequest.Blocks is encoded as a dummy entry at the end of the StreamRequest.Have list.
 	// blocksToken and blocksFormat are that entry's token and fingerprint.
 	blocksToken  = math.MaxUint64
 	blocksFormat = 1
-	// Pull.WantsLimits is a similar entry, which precedes that one. An owner that does not know it matches no record
-	// with it.
+	// StreamRequest.WantsLimits is a similar entry, which precedes that one. An owner that does not know it matches no
+	// record with it.
 	limitsFormat = 2
-	// pulledLimitsSize is the size of the limits in a Pulled, including the zero that introduces them.
-	pulledLimitsSize = 4 * 8
+	// streamLimitsSize is the size of the limits in a StreamPage, including the zero that introduces them.
+	streamLimitsSize = 4 * 8
 )
 
 // Append encodes the message.
-func (q *Pull) Append(dst []byte) []byte {
+func (q *StreamRequest) Append(dst []byte) []byte {
 	dst = append(appendUint64s(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.Promise, q.Bytes, q.Largest), q.Have...)
 	if q.WantsLimits {
 		dst = appendUint64s(dst, blocksToken, limitsFormat)
@@ -78,12 +78,12 @@ func (q *Pull) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodePull decodes the output of Pull.Append. Have aliases encodedPageRequest.
-func DecodePull(encodedPageRequest []byte) (Pull, error) {
-	if len(encodedPageRequest) < pullHeaderSize || (len(encodedPageRequest)-pullHeaderSize)%haveEntrySize != 0 || uint64At(encodedPageRequest, 3) > uint64At(encodedPageRequest, 4) {
-		return Pull{}, ErrMalformed
+// DecodeStreamRequest decodes the output of StreamRequest.Append. Have aliases encodedPageRequest.
+func DecodeStreamRequest(encodedPageRequest []byte) (StreamRequest, error) {
+	if len(encodedPageRequest) < streamRequestHeaderSize || (len(encodedPageRequest)-streamRequestHeaderSize)%haveEntrySize != 0 || uint64At(encodedPageRequest, 3) > uint64At(encodedPageRequest, 4) {
+		return StreamRequest{}, ErrMalformed
 	}
-	q := Pull{
+	q := StreamRequest{
 		To:      uint64At(encodedPageRequest, 0),
 		Epoch:   uint64At(encodedPageRequest, 1),
 		Stamp:   uint64At(encodedPageRequest, 2),
@@ -93,7 +93,7 @@ func DecodePull(encodedPageRequest []byte) (Pull, error) {
 		Promise: uint64At(encodedPageRequest, 6),
 		Bytes:   uint64At(encodedPageRequest, 7),
 		Largest: uint64At(encodedPageRequest, 8),
-		Have:    encodedPageRequest[pullHeaderSize:],
+		Have:    encodedPageRequest[streamRequestHeaderSize:],
 	}
 	q.Have, q.Blocks = cutDummyEntry(q.Have, blocksFormat)
 	q.Have, q.WantsLimits = cutDummyEntry(q.Have, limitsFormat)
@@ -109,15 +109,15 @@ func cutDummyEntry(have []byte, format uint64) (rest []byte, found bool) {
 	return have[:n], true
 }
 
-// AppendHave adds a record to the list of records that the requester already has (Pull.Have), so that the owner
-// does not send it.
+// AppendHave adds a record to the list of records that the requester already has (StreamRequest.Have), so that the
+// owner does not send it.
 func AppendHave(skipList []byte, token uint64, alreadyStored *KeyRecord) []byte {
 	return appendUint64s(skipList, token, alreadyStored.fingerprint())
 }
 
 // Has reports whether the requester already has r. Call it in ascending token order, because it consumes the list
 // q.Have as it goes.
-func (q *Pull) Has(token uint64, r *KeyRecord) (requesterHasRecord bool) {
+func (q *StreamRequest) Has(token uint64, r *KeyRecord) (requesterHasRecord bool) {
 	for len(q.Have) > 0 && uint64At(q.Have, 0) < token {
 		q.Have = q.Have[haveEntrySize:]
 	}
@@ -139,11 +139,11 @@ func (r *KeyRecord) fingerprint() uint64 {
 	return r.Dot.Stamp + r.Dot.Actor
 }
 
-// A Pulled is the reply to a Pull. It holds one page of records. The encoding is, with sizes in bytes:
+// A StreamPage is the reply to a StreamRequest. It holds one page of records. The encoding is, with sizes in bytes:
 //
 //	reply head | end 8 | promised 8 | recorded 8 | pause 8, nanoseconds | count 8 | record*, as in a Batch
 //	| [0 8 | page 8 | window 8 | served 8, nanoseconds] | [length 8 | blocks]
-type Pulled struct {
+type StreamPage struct {
 	Reply
 	// End is the last token that the page covers.
 	End uint64
@@ -157,47 +157,47 @@ type Pulled struct {
 	Blocks []byte
 	// Limits and Served are zero unless the request has WantsLimits, and the owner knows that field. Served is how long
 	// the request was at the owner.
-	Limits PullLimits
+	Limits StreamLimits
 	Served time.Duration
 }
 
 // AppendHead encodes the header of the page. The caller must append recordCount records after it.
-func (p *Pulled) AppendHead(dst []byte, recordCount int) []byte {
+func (p *StreamPage) AppendHead(dst []byte, recordCount int) []byte {
 	return appendUint64s(p.Reply.AppendHead(dst), p.End, p.Horizon.Promised, p.Horizon.Recorded, uint64(p.Pause), uint64(recordCount))
 }
 
-// AppendPulled appends one record to a page whose header was written by Pulled.AppendHead.
-func AppendPulled(page []byte, r *KeyRecord) []byte { return appendKeyRecord(page, r) }
+// AppendStreamRecord appends one record to a page whose header was written by StreamPage.AppendHead.
+func AppendStreamRecord(page []byte, r *KeyRecord) []byte { return appendKeyRecord(page, r) }
 
 // AppendLimits encodes Limits and Served, which follow the records if the request has WantsLimits.
-func (p *Pulled) AppendLimits(dst []byte) []byte {
+func (p *StreamPage) AppendLimits(dst []byte) []byte {
 	return appendUint64s(dst, 0, p.Limits.PageBytes, p.Limits.WindowBytes, uint64(p.Served))
 }
 
 // AppendBlocksHead encodes the length prefix of Blocks, which follows the records. Blocks must not be empty.
-func (p *Pulled) AppendBlocksHead(dst []byte) []byte {
+func (p *StreamPage) AppendBlocksHead(dst []byte) []byte {
 	return appendUint64s(dst, uint64(len(p.Blocks)))
 }
 
-// DecodePulledInto decodes a page. It reuses the records slice if it is large enough. Keys and values alias b.
-func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
+// DecodeStreamPageInto decodes a page. It reuses the records slice if it is large enough. Keys and values alias b.
+func DecodeStreamPageInto(records []KeyRecord, b []byte) (StreamPage, error) {
 	head, b, err := CutReply(b)
 	if err != nil || len(b) < 5*8 || uint64At(b, 4) > uint64(len(b)) {
-		return Pulled{}, ErrMalformed
+		return StreamPage{}, ErrMalformed
 	}
-	p := Pulled{Reply: head, End: uint64At(b, 0), Horizon: Horizon{uint64At(b, 1), uint64At(b, 2)}, Pause: time.Duration(uint64At(b, 3))}
+	p := StreamPage{Reply: head, End: uint64At(b, 0), Horizon: Horizon{uint64At(b, 1), uint64At(b, 2)}, Pause: time.Duration(uint64At(b, 3))}
 	p.Records, b, err = decodeKeyRecordsInto(records, b[5*8:], int(uint64At(b, 4)))
-	if len(b) >= pulledLimitsSize && uint64At(b, 0) == 0 {
-		p.Limits = PullLimits{PageBytes: uint64At(b, 1), WindowBytes: uint64At(b, 2)}
+	if len(b) >= streamLimitsSize && uint64At(b, 0) == 0 {
+		p.Limits = StreamLimits{PageBytes: uint64At(b, 1), WindowBytes: uint64At(b, 2)}
 		p.Served = time.Duration(uint64At(b, 3))
-		b = b[pulledLimitsSize:]
+		b = b[streamLimitsSize:]
 	}
 	if len(b) > 8 && uint64At(b, 0) == uint64(len(b)-8) {
 		p.Blocks = b[8:]
 		b = nil
 	}
 	if err != nil || len(b) > 0 {
-		return Pulled{}, ErrMalformed
+		return StreamPage{}, ErrMalformed
 	}
 	return p, nil
 }
@@ -205,7 +205,7 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 // A Report describes a member's rebalancing progress in the epoch given by Reply.Epoch. The encoding is, with sizes
 // in bytes:
 //
-//	reply head | flags 8 | pulls 8 | pending 8 | lacking 8 | records 8 | bytes 8 | rate 8 | left 8 | move 8
+//	reply head | flags 8 | to stream 8 | pending 8 | lacking 8 | records 8 | bytes 8 | rate 8 | left 8 | move 8
 //	| (length 4 | bytes) of unfit, stuck and incomplete [| length 4 | instance]
 //
 // Later versions may append to it.
@@ -222,9 +222,9 @@ type Report struct {
 	// Move identifies the rebalancing operation that the following fields describe. If none is running, they
 	// describe the member's most recent one.
 	Move uint64
-	// Pulls is the number of partitions that the member must copy from other nodes. Pending is how many of those
+	// ToStream is the number of partitions that the member must copy from other nodes. Pending is how many of those
 	// partitions it has not finished copying.
-	Pulls, Pending uint64
+	ToStream, Pending uint64
 	// Records and Bytes count the data that the member has received for this rebalancing since its last restart.
 	// Rate is the transfer speed in bytes per second.
 	Records, Bytes, Rate uint64
@@ -246,7 +246,7 @@ func (r *Report) Append(dst []byte) []byte {
 			flags |= 1 << i
 		}
 	}
-	dst = appendUint64s(r.AppendHead(dst), flags, r.Pulls, r.Pending, r.Lacking, r.Records, r.Bytes, r.Rate, uint64(r.Left), r.Move)
+	dst = appendUint64s(r.AppendHead(dst), flags, r.ToStream, r.Pending, r.Lacking, r.Records, r.Bytes, r.Rate, uint64(r.Left), r.Move)
 	for _, s := range []string{r.Unfit, r.Stuck, string(r.Incomplete)} {
 		dst = append(binary.LittleEndian.AppendUint32(dst, uint32(len(s))), s...)
 	}
@@ -263,7 +263,7 @@ func DecodeReport(b []byte) (Report, error) {
 		return Report{}, ErrMalformed
 	}
 	r := Report{Reply: head, Keeps: b[0]&1 != 0, Serving: b[0]&2 != 0,
-		Pulls: uint64At(b, 1), Pending: uint64At(b, 2), Lacking: uint64At(b, 3),
+		ToStream: uint64At(b, 1), Pending: uint64At(b, 2), Lacking: uint64At(b, 3),
 		Records: uint64At(b, 4), Bytes: uint64At(b, 5), Rate: uint64At(b, 6), Left: time.Duration(uint64At(b, 7)), Move: uint64At(b, 8)}
 	b = b[9*8:]
 	var parts [3][]byte

@@ -12,19 +12,19 @@ import (
 
 var (
 	someReport = replica.Report{Reply: replica.Reply{Epoch: 1, Stamp: 2}, Keeps: true, Lacking: 3, Unfit: "full", Move: 4,
-		Pulls: 5, Pending: 6, Records: 7, Bytes: 8, Rate: 9, Left: time.Minute, Stuck: "down", Incomplete: []byte{10}}
-	somePull = replica.Pull{To: 1, Epoch: 2, Stamp: 3, Lo: 4, Hi: 5}
-	somePage = replica.Pulled{Reply: replica.Reply{Epoch: 1, Stamp: 2}, End: 3, Horizon: replica.Horizon{Promised: 5, Recorded: 4},
+		ToStream: 5, Pending: 6, Records: 7, Bytes: 8, Rate: 9, Left: time.Minute, Stuck: "down", Incomplete: []byte{10}}
+	someStreamRequest = replica.StreamRequest{To: 1, Epoch: 2, Stamp: 3, Lo: 4, Hi: 5}
+	somePage          = replica.StreamPage{Reply: replica.Reply{Epoch: 1, Stamp: 2}, End: 3, Horizon: replica.Horizon{Promised: 5, Recorded: 4},
 		Records: []replica.KeyRecord{
 			{Key: []byte("a"), Record: replica.Record{Dot: vclock.Dot{Stamp: 6, Actor: 7}, Value: []byte("one")}},
 			{Key: []byte("b"), Record: replica.Record{Dot: vclock.Dot{Stamp: 8, Actor: 9}, Value: []byte("two"), Deadline: 10}},
 		}}
 )
 
-func appendPage(p *replica.Pulled, dst []byte) []byte {
+func appendPage(p *replica.StreamPage, dst []byte) []byte {
 	dst = p.AppendHead(dst, len(p.Records))
 	for i := range p.Records {
-		dst = replica.AppendPulled(dst, &p.Records[i])
+		dst = replica.AppendStreamRecord(dst, &p.Records[i])
 	}
 	if len(p.Blocks) > 0 {
 		dst = append(p.AppendBlocksHead(dst), p.Blocks...)
@@ -33,7 +33,7 @@ func appendPage(p *replica.Pulled, dst []byte) []byte {
 }
 
 // pageWithBlocks is somePage with something for blocks, which this package does not look into.
-func pageWithBlocks() *replica.Pulled {
+func pageWithBlocks() *replica.StreamPage {
 	p := somePage
 	p.Blocks = []byte("some blocks")
 	return &p
@@ -64,21 +64,21 @@ func TestReportEncoding(t *testing.T) {
 	}
 }
 
-func TestPullEncoding(t *testing.T) {
-	require.Equal(t, somePage.Records, checkMessage(t, somePage, appendPage, replica.DecodePulled).Records)
-	q := checkMessage(t, somePull, (*replica.Pull).Append, replica.DecodePull)
+func TestStreamEncoding(t *testing.T) {
+	require.Equal(t, somePage.Records, checkMessage(t, somePage, appendPage, replica.DecodeStreamPage).Records)
+	q := checkMessage(t, someStreamRequest, (*replica.StreamRequest).Append, replica.DecodeStreamRequest)
 	q.Lo, q.Hi = q.Hi, q.Lo
-	_, err := replica.DecodePull(q.Append(nil))
+	_, err := replica.DecodeStreamRequest(q.Append(nil))
 	require.ErrorIs(t, err, replica.ErrMalformed)
 }
 
 func TestPageWithBlocksEncoding(t *testing.T) {
 	b := appendPage(pageWithBlocks(), nil)
-	got, err := replica.DecodePulled(b)
+	got, err := replica.DecodeStreamPage(b)
 	require.NoError(t, err)
 	require.Equal(t, *pageWithBlocks(), got)
 	for cut := len(appendPage(&somePage, nil)) + 1; cut < len(b); cut++ {
-		_, err := replica.DecodePulled(b[:cut])
+		_, err := replica.DecodeStreamPage(b[:cut])
 		require.ErrorIs(t, err, replica.ErrMalformed, "cut at %d", cut)
 	}
 }
@@ -94,13 +94,13 @@ func checkStable[M any](t *testing.T, b []byte, encode func(*M, []byte) []byte, 
 
 func FuzzDecodeMove(f *testing.F) {
 	f.Add(someReport.Append(nil))
-	f.Add(somePull.Append(nil))
+	f.Add(someStreamRequest.Append(nil))
 	f.Add(appendPage(&somePage, nil))
 	f.Add(appendPage(pageWithBlocks(), nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		checkStable(t, b, (*replica.Report).Append, replica.DecodeReport)
-		checkStable(t, b, (*replica.Pull).Append, replica.DecodePull)
-		checkStable(t, b, appendPage, replica.DecodePulled)
+		checkStable(t, b, (*replica.StreamRequest).Append, replica.DecodeStreamRequest)
+		checkStable(t, b, appendPage, replica.DecodeStreamPage)
 	})
 }
 
@@ -114,25 +114,25 @@ func TestSizesReply(t *testing.T) {
 	require.ErrorIs(t, err, replica.ErrMalformed)
 }
 
-func TestPullLimits(t *testing.T) {
+func TestStreamLimits(t *testing.T) {
 	for _, blocks := range []string{"", "some blocks"} {
-		q := somePull
+		q := someStreamRequest
 		q.Have = replica.AppendHave(nil, 4, &somePage.Records[0])
 		q.WantsLimits = true
 		q.Blocks = blocks != ""
-		gotPull, err := replica.DecodePull(q.Append(nil))
+		gotRequest, err := replica.DecodeStreamRequest(q.Append(nil))
 		require.NoError(t, err)
-		require.Equal(t, q, gotPull)
+		require.Equal(t, q, gotRequest)
 
 		p := somePage
-		p.Limits = replica.PullLimits{PageBytes: 11, WindowBytes: 12}
+		p.Limits = replica.StreamLimits{PageBytes: 11, WindowBytes: 12}
 		p.Served = 13
 		b := p.AppendLimits(appendPage(&p, nil))
 		if q.Blocks {
 			p.Blocks = []byte(blocks)
 			b = append(p.AppendBlocksHead(b), blocks...)
 		}
-		gotPage, err := replica.DecodePulledInto(nil, b)
+		gotPage, err := replica.DecodeStreamPageInto(nil, b)
 		require.NoError(t, err)
 		require.Equal(t, p, gotPage)
 	}

@@ -75,14 +75,14 @@ func (s *search) upset(at searchState) {
 			s.add(n)
 		}
 		if n := at; s.sums.move {
-			s.pull(&n, i)
+			s.stream(&n, i)
 			s.add(n)
 		}
 	}
 }
 
-// pull replaces owner i by one that has copied from all old owners, which its sums do not see.
-func (s *search) pull(n *searchState, i int) {
+// stream replaces owner i by one that has copied from all old owners, which its sums do not see.
+func (s *search) stream(n *searchState, i int) {
 	for j := range searchOwners {
 		if s.judge(n, i, n.holds[j], replica.Exchanged) == replica.Take {
 			s.join(n, i, n.holds[j])

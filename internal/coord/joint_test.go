@@ -119,7 +119,7 @@ func TestJointNeed(t *testing.T) {
 }
 
 // TestJointHolders: what a read of a majority returns during a move is held by most old owners and,
-// unless the pull is sure to bring it, by most new ones.
+// unless the streaming is sure to bring it, by most new ones.
 func TestJointHolders(t *testing.T) {
 	for _, m := range allMoves() {
 		for _, level := range []Level{Quorum, All, EachQuorum} {

@@ -27,7 +27,7 @@ func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
 		if old != nil && old.Movable() && counts {
 			for p := range place.Owned.Without(old.Owned).All() {
 				invariants.Check(own.received[p], "commit-on-word", "epoch %d makes %016x an owner of partition %d, "+
-					"which it has not pulled", place.Number, m.store.Self.UID, p)
+					"which it has not streamed", place.Number, m.store.Self.UID, p)
 			}
 		}
 		own.writes = slices.DeleteFunc(own.writes, func(w writeHistoryEntry) bool { return !place.Held.Has(place.Ring.Partition(w.token)) })
@@ -57,8 +57,8 @@ func (m *PartitionMoves) assertStreamedAllWrites(place *Place, partitions ring.S
 				p := place.Ring.Partition(w.token)
 				isSource := slices.Contains(place.Ring.Owners(p), int32(i)) && !place.Standing(i).Lost
 				if partitions.Has(p) && isSource && w.generation.Epoch < place.MoveID() && source.stillHasWrite(w) {
-					invariants.Check(own.mayHaveWrite(w), "pull-all",
-						"%016x has pulled partition %d without the write %v, which %s has", m.store.Self.UID, p, w.dot, member.ID)
+					invariants.Check(own.mayHaveWrite(w), "stream-all",
+						"%016x has streamed partition %d without the write %v, which %s has", m.store.Self.UID, p, w.dot, member.ID)
 				}
 			}
 		}
@@ -73,5 +73,5 @@ func (m *PartitionMoves) assertStreamedAllWrites(place *Place, partitions ring.S
 func (st *moveState) assertSafeToDrop() {
 	invariants.Check(!st.leftover.Overlaps(st.place.Owned), "drop-first",
 		"partitions are dropped that epoch %d has this node own", st.place.Number)
-	invariants.Check(!st.leftover.Overlaps(st.received), "commit-on-word", "partitions are dropped that this node has reported as pulled")
+	invariants.Check(!st.leftover.Overlaps(st.received), "commit-on-word", "partitions are dropped that this node has reported as streamed")
 }

@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/ring"
 )
 
-func TestPullMayLack(t *testing.T) {
+func TestStreamingMayLack(t *testing.T) {
 	var nodes []ring.Node
 	var members []topology.Member
 	for _, id := range "abcde" {

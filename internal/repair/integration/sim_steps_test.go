@@ -93,18 +93,18 @@ func TestSimPageAcrossHorizon(t *testing.T) {
 		slow.Store(int64(100 * time.Millisecond))
 		asker := c.Node(1).DB()
 		v := probe.Cluster(asker).View()
-		q := replica.Pull{To: probe.UID(c.Node(0).DB()), Epoch: v.Number, Bytes: 64 << 10}
+		q := replica.StreamRequest{To: probe.UID(c.Node(0).DB()), Epoch: v.Number, Bytes: 64 << 10}
 		q.Lo, q.Hi = v.Tokens(v.Partition([]byte("key")))
-		pull := func() error {
-			return probe.Cluster(asker).AskBulk(nil, q.To, q.Epoch, replica.OpPull, q.Append(nil), time.Now().Add(time.Second)).Err
+		stream := func() error {
+			return probe.Cluster(asker).AskBulk(nil, q.To, q.Epoch, replica.OpStream, q.Append(nil), time.Now().Add(time.Second)).Err
 		}
-		require.NoError(c.T, pull())
+		require.NoError(c.T, stream())
 
-		pulled := make(chan error, 1)
-		go func() { pulled <- pull() }()
+		streamed := make(chan error, 1)
+		go func() { streamed <- stream() }()
 		time.Sleep(50 * time.Millisecond)
 		require.NoError(c.T, step(0, replica.RoundRecord))
-		require.ErrorIs(c.T, <-pulled, errs.Overloaded)
+		require.ErrorIs(c.T, <-streamed, errs.Overloaded)
 	})
 }
 
@@ -149,9 +149,9 @@ func TestSimRebuildPagesKeepTheirSize(t *testing.T) {
 		}
 		asker := probe.Cluster(c.Node(1).DB())
 		v := asker.View()
-		q := replica.Pull{To: probe.UID(source), Epoch: v.Number, Bytes: 600 << 10}
+		q := replica.StreamRequest{To: probe.UID(source), Epoch: v.Number, Bytes: 600 << 10}
 		q.Lo, q.Hi = v.Tokens(v.Partition([]byte(kvstore.Group("group").Key("0"))))
-		a := asker.AskBulk(nil, q.To, q.Epoch, replica.OpPull, q.Append(nil), time.Now().Add(time.Second))
+		a := asker.AskBulk(nil, q.To, q.Epoch, replica.OpStream, q.Append(nil), time.Now().Add(time.Second))
 		require.NoError(c.T, a.Err)
 		require.InEpsilon(c.T, q.Bytes, len(a.Body), 0.05)
 	})

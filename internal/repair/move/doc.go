@@ -17,7 +17,7 @@
 // Rules:
 //   - The epoch contains all the state of a change, so any voter can continue it after any restart.
 //   - A move ends only when the new owners themselves confirm it, in the move's epoch (rule: commit-on-word).
-//   - A partition is streamed from all old owners that are not lost (rule: pull-all).
+//   - A partition is streamed from all old owners that are not lost (rule: stream-all).
 //   - One goroutine both streams and deletes partitions, so the two never overlap.
 //
 // This package calls hints, cluster and store. The root package and repair call it.

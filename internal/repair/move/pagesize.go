@@ -25,15 +25,15 @@ const (
 )
 
 // baseLimits apply to a source that has not stated any.
-var baseLimits = replica.PullLimits{PageBytes: basePageBytes, WindowBytes: baseWindowBytes}
+var baseLimits = replica.StreamLimits{PageBytes: basePageBytes, WindowBytes: baseWindowBytes}
 
 // limitsForMemory returns the limits of a node that serves the given number of receivers, or receives itself. Large
 // windows share three quarters of the sixteenth of memoryBytes that the engine leaves to the network.
-func limitsForMemory(memoryBytes int64, receivers int) replica.PullLimits {
+func limitsForMemory(memoryBytes int64, receivers int) replica.StreamLimits {
 	shared := uint64(memoryBytes) / 64 * 3 / uint64(receivers)
 	page := min(max(shared/minPagesInFlight, basePageBytes), largestPageBytes)
 	window := min(uint64(memoryBytes)/4, baseWindowBytes)
-	return replica.PullLimits{PageBytes: page, WindowBytes: max(window, minPagesInFlight*page)}
+	return replica.StreamLimits{PageBytes: page, WindowBytes: max(window, minPagesInFlight*page)}
 }
 
 // A receiverSet tracks the nodes that currently ask this node for pages.
@@ -58,7 +58,7 @@ func (s *receiverSet) add(now time.Time, addr string) int {
 
 // A sourceGauge estimates how large a page one source can deliver without delaying callers or timing out.
 type sourceGauge struct {
-	limits replica.PullLimits
+	limits replica.StreamLimits
 	// linkBytes is the most that the link has recently carried within maxLinkTime. Distance and waiting only lower a
 	// sample, so the highest one is the best.
 	linkBytes float64
@@ -71,7 +71,7 @@ type sourceGauge struct {
 // A replySample describes one reply to a request for a page.
 type replySample struct {
 	sourceUID      uint64
-	limits         replica.PullLimits // zero if the source stated none
+	limits         replica.StreamLimits // zero if the source stated none
 	bytes, records int
 	// took is the time from the request to the reply, of which the source spent served.
 	took, served time.Duration

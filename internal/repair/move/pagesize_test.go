@@ -24,7 +24,7 @@ func TestLimitsForMemory(t *testing.T) {
 		{1 << 30, 3, 4 << 20, 16 << 20},
 		{1 << 40, 1, 12 << 20, 48 << 20},
 	} {
-		require.Equal(t, replica.PullLimits{PageBytes: test.page, WindowBytes: test.window}, limitsForMemory(test.memory, test.receivers))
+		require.Equal(t, replica.StreamLimits{PageBytes: test.page, WindowBytes: test.window}, limitsForMemory(test.memory, test.receivers))
 	}
 }
 
@@ -40,13 +40,13 @@ func TestGaugeSettles(t *testing.T) {
 	large := limitsForMemory(1<<30, 1)
 	for _, test := range []struct {
 		name        string
-		limits      replica.PullLimits
+		limits      replica.StreamLimits
 		link, disk  float64 // bytes a second
 		recordBytes int
 		most        uint64
 	}{
 		{"no obstacle", large, 4e9, 1e8, 1e4, largestPageBytes},
-		{"no limits stated", replica.PullLimits{}, 4e9, 1e8, 1e4, basePageBytes},
+		{"no limits stated", replica.StreamLimits{}, 4e9, 1e8, 1e4, basePageBytes},
 		{"slow link", large, 1e8, 1e9, 1e4, 600_000},
 		{"slow disk", large, 4e9, 1e6, 1e4, 3 << 20},
 		{"tiny records", large, 4e9, 1e9, 32, 32 * maxPageRecords},

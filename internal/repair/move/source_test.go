@@ -25,8 +25,8 @@ func TestALatePageEnds(t *testing.T) {
 	}
 	for allowed, records := range map[time.Duration]int{0: 1, 7 * time.Second: 2, time.Hour: 100} {
 		synctest.Test(t, func(t *testing.T) {
-			page := outgoingPage{Pulled: replica.Pulled{End: 1009}, limit: basePageBytes, maxScanned: 1000, deadline: time.Now().Add(allowed)}
-			require.NoError(t, new(Mover).readRecords(&replica.Pull{Hi: page.End}, slowScan, &page))
+			page := outgoingPage{StreamPage: replica.StreamPage{End: 1009}, limit: basePageBytes, maxScanned: 1000, deadline: time.Now().Add(allowed)}
+			require.NoError(t, new(Mover).readRecords(&replica.StreamRequest{Hi: page.End}, slowScan, &page))
 			require.Equal(t, records, page.count)
 			require.EqualValues(t, 10*records+9, page.End)
 		})

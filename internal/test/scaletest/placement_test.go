@@ -27,20 +27,20 @@ func advance(t *testing.T, e *topology.Epoch) []*topology.Epoch {
 	return append([]*topology.Epoch{e}, advance(t, next)...)
 }
 
-// carryOut gives the last epoch of a change, and how many partitions are pulled: by each, and all.
-func carryOut(t *testing.T, e *topology.Epoch, w wish) (last *topology.Epoch, pulls map[string]int, all int) {
+// carryOut gives the last epoch of a change, and how many partitions are streamed: by each, and all.
+func carryOut(t *testing.T, e *topology.Epoch, w wish) (last *topology.Epoch, toStream map[string]int, all int) {
 	e, err := w(e)
 	require.NoError(t, err)
-	pulls = map[string]int{}
+	toStream = map[string]int{}
 	for _, last = range advance(t, e) {
 		for p := range last.Ring.Partitions() {
-			for _, i := range last.Pullers(p) {
-				pulls[last.Members[i].ID]++
+			for _, i := range last.Streamers(p) {
+				toStream[last.Members[i].ID]++
 				all++
 			}
 		}
 	}
-	return last, pulls, all
+	return last, toStream, all
 }
 
 func loads(r *ring.Ring) []int {
@@ -107,9 +107,9 @@ func TestPlacement(t *testing.T) {
 			e := founded(t, effort.ChooseByLevel(512, 4096, 4096), 3, firstMembers(max(nodes, zones), zones))
 			for turn := range effort.ChooseByLevel(1, 1, 3) {
 				m := numbered(1500+turn, zones)
-				grown, pulls, all := carryOut(t, e, func(e *topology.Epoch) (*topology.Epoch, error) { return e.Admit(m) })
+				grown, toStream, all := carryOut(t, e, func(e *topology.Epoch) (*topology.Epoch, error) { return e.Admit(m) })
 				joined = max(joined, float64(all)/math.Floor(shares(grown.Ring)[m.Zone]))
-				strays = max(strays, 1-float64(pulls[m.ID])/float64(all))
+				strays = max(strays, 1-float64(toStream[m.ID])/float64(all))
 
 				e, _, all = carryOut(t, grown, leave(grown.Members[0].ID))
 				left = max(left, float64(all)/leastForLeave(grown.Ring, e.Ring))

@@ -50,9 +50,9 @@ type epoch struct {
 	wishes, moves int      // the number of changes accepted and moves begun
 	move          uint64
 
-	owners, holders, pullers set
-	sources                  []int
-	enough                   [kinds][1 << len(letters)]bool // whether a set of answers is a quorum, by kind of call
+	owners, holders, streamers set
+	sources                    []int
+	enough                     [kinds][1 << len(letters)]bool // whether a set of answers is a quorum, by kind of call
 
 	next map[cause]uint16 // 0: none
 }
@@ -72,7 +72,7 @@ func (s *search) add(prev *epoch, e *topology.Epoch, wishes int) uint16 {
 	require.Less(s.t, len(s.epochs), math.MaxUint16)
 	id := uint16(len(s.epochs))
 	x := &epoch{Epoch: e, chain: append(slices.Clone(prev.chain), id), wishes: wishes, moves: prev.moves, next: map[cause]uint16{},
-		owners: setOf(e, e.Ring.Owners(0)), holders: setOf(e, e.Holders(0)), pullers: setOf(e, e.Pullers(0))}
+		owners: setOf(e, e.Ring.Owners(0)), holders: setOf(e, e.Holders(0)), streamers: setOf(e, e.Streamers(0))}
 	if e.Move != nil {
 		if x.move = e.Move.Since; x.move != prev.move {
 			x.moves++
@@ -87,10 +87,10 @@ func (s *search) add(prev *epoch, e *topology.Epoch, wishes int) uint16 {
 		}
 	}
 	switch slices.Sort(x.sources); s.without {
-	case pullAll:
+	case streamAll:
 		x.sources = x.sources[:1]
-	case pullStayers:
-		x.pullers &^= x.owners
+	case streamStayers:
+		x.streamers &^= x.owners
 	}
 	for k := writing; k < kinds; k++ {
 		need := s.need(k, x.owners, setOf(e, e.Target().Owners(0)))

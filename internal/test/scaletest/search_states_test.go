@@ -57,8 +57,8 @@ type state struct {
 	found  set // the members that returned the write to the current read
 
 	has      set
-	asked    [len(letters)]uint8 // how many sources each puller has asked
-	fetched  set                 // pullers that got the write, and have not stored it yet
+	asked    [len(letters)]uint8 // how many sources each streamer has asked
+	fetched  set                 // streamers that got the write, and have not stored it yet
 	received set
 
 	due      bool // the write was acknowledged, or a read has returned it
@@ -102,7 +102,7 @@ func (s *search) expand(st state) {
 		for _, e := range newest.chain[len(s.epochs[st.knows[m]].chain):] {
 			s.reach(s.learn(st, m, e))
 		}
-		s.pull(st, m)
+		s.stream(st, m)
 		s.answer(st, m)
 	}
 }
@@ -113,10 +113,10 @@ func (s *search) agree(st state) {
 	for m, e := range st.knows {
 		if e == st.newest || s.without == commitOnWord {
 			survey.answered |= 1 << m
-			survey.lacking |= 1 << m & s.epochs[e].pullers &^ st.received
+			survey.lacking |= 1 << m & s.epochs[e].streamers &^ st.received
 		}
 	}
-	if s.without == awaitPulls {
+	if s.without == awaitStreaming {
 		survey.lacking = 0
 	}
 	gloomy, newest := survey, s.epochs[st.newest]
@@ -148,10 +148,10 @@ func (s *search) admits(st state, m int, e uint16) bool {
 	return own.holders.has(m) && (s.epochs[e].Number >= own.Ring.Changed(0) || s.without == fence)
 }
 
-// pull makes member m fetch from its next source. After the last source, m stores what it fetched.
-func (s *search) pull(st state, m int) {
+// stream makes member m fetch from its next source. After the last source, m stores what it fetched.
+func (s *search) stream(st state, m int) {
 	e := s.epochs[st.knows[m]]
-	if !e.pullers.has(m) || st.received.has(m) {
+	if !e.streamers.has(m) || st.received.has(m) {
 		return
 	}
 	if len(e.sources) == 0 {
@@ -172,8 +172,8 @@ func (s *search) pull(st state, m int) {
 	if st.asked[m]++; int(st.asked[m]) == len(e.sources) {
 		st.has, st.received = st.has|st.fetched&(1<<m), st.received|1<<m
 		st.asked[m], st.fetched = 0, st.fetched&^(1<<m)
-	} else if s.atomicPulls {
-		s.pull(st, m)
+	} else if s.atomicStreaming {
+		s.stream(st, m)
 		return
 	}
 	s.reach(st)

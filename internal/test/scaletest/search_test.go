@@ -31,8 +31,8 @@ type scenario struct {
 	first, later wishes
 	// moves bounds those that begin: one that is cancelled would begin again for ever.
 	moves int
-	// atomicPulls has a puller ask all sources in one step, for fewer states.
-	atomicPulls bool
+	// atomicStreaming has a streamer ask all sources in one step, for fewer states.
+	atomicStreaming bool
 	// want are the owners that it can end with.
 	want string
 }
@@ -111,8 +111,8 @@ var scenarios = []scenario{
 	{name: "the giver is lost", effort: torture, owners: "abc", first: cToD, later: wishes{lose("c")}, moves: 1, want: "abd"},
 	{name: "the gainer is lost", effort: torture, owners: "abc", first: cToD, later: wishes{lose("d")}, moves: 2, want: "ab"},
 	{name: "one that stays is lost", effort: torture, owners: "abc", first: cToD, later: wishes{lose("a")}, moves: 2, want: "bd"},
-	{name: "3 to 3 others", effort: thorough, owners: "abc", first: wishes{admit("def"), to("def")}, moves: 1, atomicPulls: true, want: "def"},
-	{name: "5 to 3", effort: thorough, owners: "abcde", first: wishes{to("abc")}, moves: 1, atomicPulls: true, want: "abc"},
+	{name: "3 to 3 others", effort: thorough, owners: "abc", first: wishes{admit("def"), to("def")}, moves: 1, atomicStreaming: true, want: "def"},
+	{name: "5 to 3", effort: thorough, owners: "abcde", first: wishes{to("abc")}, moves: 1, atomicStreaming: true, want: "abc"},
 }
 
 // No read at Quorum misses a write that was acknowledged, or returned by a read, before it began.
@@ -141,18 +141,18 @@ const (
 	oldOwners      rule = "reads need the old owners"
 	writeBack      rule = "reads write back"
 	jointWriteBack rule = "reads write back to the new owners"
-	awaitPulls     rule = "the commit waits for the pulls"
+	awaitStreaming rule = "the commit waits for the streaming"
 	commitOnWord   rule = "reports are of the same epoch"
 	sourceEnters   rule = "a source enters the move first"
-	pullAll        rule = "all old owners are pulled from"
-	pullStayers    rule = "owners that stay pull if fewer come than go"
+	streamAll      rule = "all old owners are streamed from"
+	streamStayers  rule = "owners that stay stream if fewer come than go"
 )
 
 // The search finds a read that misses the write when any one rule is left out.
 func TestSearchFinds(t *testing.T) {
 	for without, sc := range map[rule]scenario{
 		fence: swap, jointWrites: swap, jointReads: grow, oldOwners: swap, writeBack: swap, jointWriteBack: swap,
-		awaitPulls: swap, commitOnWord: swap, sourceEnters: swap, pullAll: swap, pullStayers: shrink,
+		awaitStreaming: swap, commitOnWord: swap, sourceEnters: swap, streamAll: swap, streamStayers: shrink,
 	} {
 		t.Run(string(without), func(t *testing.T) {
 			s := explore(t, sc, without)

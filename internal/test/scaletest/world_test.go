@@ -105,7 +105,7 @@ func (w *world) await(what string, done func() bool) {
 }
 
 // witness checks an epoch that some node has learned: there is one chain, and no move is
-// committed before its pullers have their data.
+// committed before its streamers have their data.
 func (w *world) witness(e *topology.Epoch) {
 	if hash, ok := w.hashes[e.Number]; ok {
 		require.Equal(w.t, hash, e.Hash(), "two epochs %d", e.Number)
@@ -126,7 +126,7 @@ func (w *world) witness(e *topology.Epoch) {
 	}
 	w.counts["commits"]++
 	for p := range prev.Ring.Partitions() {
-		for _, i := range prev.Pullers(p) {
+		for _, i := range prev.Streamers(p) {
 			require.True(w.t, prev.Standings[i].Lost || w.byAddr[prev.Members[i].Addr].received == prev.Move.Since, "epoch %d comes too early", e.Number)
 		}
 	}

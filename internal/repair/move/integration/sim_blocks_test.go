@@ -72,7 +72,7 @@ func TestSimMoveLosesDeletes(t *testing.T) {
 		amongSeven(func(s *stage) []check.Violation {
 			fillBulk(s.Cluster, deleted)
 			s.hold(allTo(0, 1, joiner))
-			s.pull()
+			s.stream()
 			require.Zero(s.T, sim.CountLiveKeys(s.Cluster, joiner, deleted))
 			for i := range 3 {
 				require.NoError(s.T, probe.Compact(s.Node(i).DB()))
@@ -93,7 +93,7 @@ func TestSimMoveLosesDeletes(t *testing.T) {
 	}
 	t.Run("with PullForgets", func(t *testing.T) { require.Zero(t, scene(t)) })
 	t.Run("without", func(t *testing.T) {
-		sim.DisableRule(t, defences.PullForgets)
+		sim.DisableRule(t, defences.StreamForgets)
 		require.NotZero(t, scene(t), "the rule is not needed")
 	})
 }

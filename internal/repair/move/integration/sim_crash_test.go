@@ -79,7 +79,7 @@ func TestSimJoinerCrashes(t *testing.T) {
 }
 
 // TestSimJoinerKeepsWrites: what a new owner has acknowledged during a move outlasts a power cut at
-// each step of its pull.
+// each step of its streaming.
 func TestSimJoinerKeepsWrites(t *testing.T) {
 	atEachStep(t, kvtest.Options{Nodes: 3, Spares: 1}, 11, func(s *stage, step int) bool {
 		s.hold(swapping([]int{3}, 2))
@@ -88,7 +88,7 @@ func TestSimJoinerKeepsWrites(t *testing.T) {
 		require.Len(s.T, before, 10)
 		s.release()
 		crashed := s.crashAt(3, step, 3)
-		s.ignore(replica.OpPull)
+		s.ignore(replica.OpStream)
 		s.Restart(3)
 		require.NoError(s.T, sim.TryAwaitReady(s.Cluster, 3))
 		require.Subset(s.T, sim.LocalRecords(s.Cluster, 3), before)
@@ -154,7 +154,7 @@ func atEachPhase(t *testing.T, set func(*kvstore.Options), fault func(s *stage, 
 						w.Start(2)
 						defer w.Stop()
 						s.hold(swapping([]int{3}))
-						for _, next := range []func(){s.pull, s.finish}[:phase] {
+						for _, next := range []func(){s.stream, s.finish}[:phase] {
 							next()
 						}
 						s.write(0, s.keys[:5], kvstore.All)
@@ -203,7 +203,7 @@ func TestSimMoveDamaged(t *testing.T) {
 			sim.CorruptFile(s.Cluster, victim, name)
 		}
 		if victim != 3 && s.pending(3) > 0 {
-			s.release() // the pull comes across it
+			s.release() // the streaming comes across it
 		} else {
 			require.NoError(s.T, probe.Scrub(db))
 		}

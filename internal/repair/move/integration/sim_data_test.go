@@ -46,7 +46,7 @@ func TestSimHintsFollow(t *testing.T) {
 						s.Restart(2)
 						s.Settle()
 					}
-					steps := []func(){func() { s.hold(swapping([]int{4}, 2)) }, s.pull, s.finish}
+					steps := []func(){func() { s.hold(swapping([]int{4}, 2)) }, s.stream, s.finish}
 					for _, step := range slices.Insert(steps, min(phase, 3), func() {
 						s.heed(replica.OpBatch)
 						sim.WaitUntil(s.Cluster, 2*time.Minute, "the delivery", func() bool { return s.Node(3).DB().Metrics().PendingHints == 0 })
@@ -76,7 +76,7 @@ func TestSimLateHintAtNewOwner(t *testing.T) {
 		old := replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: sim.LocalRecords(s.Cluster, 0)[key].Dot, Value: []byte(s.want(key))}}
 		s.delete(0, s.keys[:1], kvstore.All)
 		require.Zero(s.T, s.rounds())
-		for i, step := range []func(){func() { s.hold(swapping([]int{3}, 2)) }, func() { s.Crash(3); s.comeBack(3) }, s.pull, s.finish} {
+		for i, step := range []func(){func() { s.hold(swapping([]int{3}, 2)) }, func() { s.Crash(3); s.comeBack(3) }, s.stream, s.finish} {
 			step()
 			probe.StoreHint(s.Node(0).DB(), old, probe.UID(s.Node(3).DB()))
 			sim.WaitUntil(s.Cluster, time.Minute, "the refusal", func() bool { return s.Node(0).DB().Metrics().HintsRefused > uint64(i) })
@@ -91,7 +91,7 @@ func TestSimLateHintAtNewOwner(t *testing.T) {
 func TestSimSkippedEpochs(t *testing.T) {
 	staged(t, 1, kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy = i == 3 }}, nil, func(s *stage) {
 		s.hold(kvstore.Change{Weights: map[string]float64{"n2": 0, "n3": 1}})
-		s.pull()
+		s.stream()
 		s.Crash(2)
 		s.finish()
 		s.write(0, s.keys[:10], kvstore.All)
@@ -234,20 +234,21 @@ func TestSimHolderBecomesOwner(t *testing.T) {
 	})
 }
 
-// TestSimPullLeavesNoGap loses some requests for pieces in the middle of partitions, while later ones are answered.
-func TestSimPullLeavesNoGap(t *testing.T) {
+// TestSimStreamingLeavesNoGap loses some requests for pieces in the middle of partitions, while later ones are
+// answered.
+func TestSimStreamingLeavesNoGap(t *testing.T) {
 	o := kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.MoveBytesPerSecond = i == 3, 32<<10 }}
 	staged(t, 1, o, nil, func(s *stage) {
 		sim.PutIncompressible(s.Cluster, 500, 2000, kvstore.All)
 		s.hold(kvstore.Change{Weights: map[string]float64{"n2": 0, "n3": 1}})
 		s.ignore(replica.OpReport)
 		for range 5 {
-			s.heed(replica.OpPull)
+			s.heed(replica.OpStream)
 			time.Sleep(3 * time.Second)
-			s.ignore(replica.OpPull)
+			s.ignore(replica.OpStream)
 			time.Sleep(600 * time.Millisecond)
 		}
-		s.pull()
+		s.stream()
 		require.Equal(s.T, len(sim.LocalRecords(s.Cluster, 0)), len(sim.LocalRecords(s.Cluster, 3)))
 	})
 }

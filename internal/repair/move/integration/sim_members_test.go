@@ -147,7 +147,7 @@ func TestSimCoordinatorBehind(t *testing.T) {
 		sim.WaitUntil(s.Cluster, 5*time.Second, "a write", func() bool { return s.put(bystander, s.keys[0]) == nil })
 
 		s.hold(allTo(1, 2, 3))
-		s.pull()
+		s.stream()
 		s.Partition([]int{bystander}) // so that no fetch of it fails and has to wait
 		s.ignore(replica.OpTopology, bystander)
 		s.finish()
@@ -216,7 +216,7 @@ func TestSimRestartsAfterMove(t *testing.T) {
 			change := swapping([]int{3})
 			change.Weights = map[string]float64{"n2": 0}
 			s.hold(change)
-			s.pull()
+			s.stream()
 			s.Crash(2)
 			s.finish()
 			s.write(0, s.keys, kvstore.All)
@@ -318,7 +318,7 @@ func TestSimReplacedActors(t *testing.T) {
 			a, b, joiner := (i+1)%4, (i+2)%4, (i+3)%4
 			s.hold(swapping([]int{joiner}, i%4))
 			rewrite(i%5, i%4, joiner)
-			s.pull()
+			s.stream()
 			s.release()
 			rewrite(i%5+1, a, b, joiner) // while the move ends
 			if s.finish(); i%5 == 4 {

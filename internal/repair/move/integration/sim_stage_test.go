@@ -28,7 +28,7 @@ import (
 // A stage is a cluster with data. A test can pause its partition moves at a chosen point by dropping requests of
 // one kind:
 //
-//	hold ──> joint epoch, nothing copied ── pull ──> all copied ── finish ──> new owners only
+//	hold ──> joint epoch, nothing copied ── stream ──> all copied ── finish ──> new owners only
 type stage struct {
 	*kvtest.Cluster
 	keys    []string
@@ -172,16 +172,16 @@ func (s *stage) ask(change kvstore.Change) {
 // hold starts a change and pauses it in the joint epoch, before any data is copied.
 func (s *stage) hold(change kvstore.Change) {
 	s.T.Helper()
-	s.ignore(replica.OpPull)
+	s.ignore(replica.OpStream)
 	s.ask(change)
 	s.await("the joint epoch", func(_ int, place *probe.Place) bool { return place.Move != nil })
 }
 
-// pull lets the new owners copy all data, but drops their reports so that the move cannot finish.
-func (s *stage) pull() {
+// stream lets the new owners copy all data, but drops their reports so that the move cannot finish.
+func (s *stage) stream() {
 	s.T.Helper()
 	s.ignore(replica.OpReport)
-	s.heed(replica.OpPull)
+	s.heed(replica.OpStream)
 	s.await("the copies", func(i int, place *probe.Place) bool { return place.Move != nil && s.pending(i) == 0 })
 }
 
@@ -190,7 +190,7 @@ func (s *stage) pending(node int) int {
 }
 
 func (s *stage) release() {
-	s.heed(replica.OpPull)
+	s.heed(replica.OpStream)
 	s.heed(replica.OpReport)
 }
 
