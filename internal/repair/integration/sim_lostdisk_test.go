@@ -483,9 +483,9 @@ func TestSimLostDiskMoved(t *testing.T) {
 	})
 }
 
-// TestSimFill: a lost disk comes back as tables, without a lookup of any record, and quickly although
+// TestSimRebuild: a lost disk comes back as tables, without a lookup of any record, and quickly although
 // clients keep the other owners busy.
-func TestSimFill(t *testing.T) {
+func TestSimRebuild(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		const keys = 5000
@@ -512,7 +512,7 @@ func TestSimFill(t *testing.T) {
 		for range probe.Store(c.Node(2).DB()).Engine().ScanAbove(0, 1<<63, probe.Store(c.Node(2).DB()).Horizons.HorizonAsDot(0)) {
 			scanned++
 		}
-		require.Less(c.T, scanned, 100, "the next round reads the tables of the fill")
+		require.Less(c.T, scanned, 100, "the next round reads the tables of the rebuild")
 		time.Sleep(time.Minute)
 		sim.RequireSameRecords(c, 0, 2)
 	})
@@ -547,9 +547,9 @@ func needed(t *testing.T, rule defences.Rule, o *kvtest.Options, scene func(c *k
 	})
 }
 
-// TestSimFillOlderCopy: a directory is copied while it is being filled, and the copy is started
+// TestSimRebuildOfStaleDirectory: a directory is copied while it is being rebuilt, and the copy is started
 // when the others have purged what it holds.
-func TestSimFillOlderCopy(t *testing.T) {
+func TestSimRebuildOfStaleDirectory(t *testing.T) {
 	const keys = 100
 	var delay atomic.Int64
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
@@ -580,13 +580,13 @@ func TestSimFillOlderCopy(t *testing.T) {
 	})
 }
 
-// TestSimFillFromOlderCopy: the owner that would send the bulk is an older copy that nothing has
+// TestSimRebuildFromStaleDirectory: the owner that would send the bulk is an older copy that nothing has
 // exposed yet. What the other one has purged does not reach the new directory.
-func TestSimFillFromOlderCopy(t *testing.T) {
+func TestSimRebuildFromStaleDirectory(t *testing.T) {
 	const keys = 30
 	sim.DisableRule(t, defences.OldCopy)
 	sim.DisableRule(t, defences.Exchange)
-	needed(t, defences.FillHighest, nil, func(c *kvtest.Cluster) int {
+	needed(t, defences.RebuildHighest, nil, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
 		time.Sleep(sim.TwoRounds)
 		c.Stop(0)
@@ -605,9 +605,9 @@ func TestSimFillFromOlderCopy(t *testing.T) {
 	})
 }
 
-// TestSimFillInTurnsFromOlderCopy is like TestSimFillFromOlderCopy, with sources that take turns. Either of them thus
-// sends the bulk of some pages.
-func TestSimFillInTurnsFromOlderCopy(t *testing.T) {
+// TestSimRebuildInTurnsFromStaleDirectory is like TestSimRebuildFromStaleDirectory, with sources that take turns.
+// Either of them thus sends the bulk of some pages.
+func TestSimRebuildInTurnsFromStaleDirectory(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const keys = 100
 	sim.DisableRule(t, defences.OldCopy)
@@ -618,7 +618,7 @@ func TestSimFillInTurnsFromOlderCopy(t *testing.T) {
 	}}
 	for source := range 2 {
 		t.Run(fmt.Sprint("n", source), func(t *testing.T) {
-			needed(t, defences.FillHighest, o, func(c *kvtest.Cluster) int {
+			needed(t, defences.RebuildHighest, o, func(c *kvtest.Cluster) int {
 				sim.PutIncompressible(c, 2000, 10_000, kvstore.All)
 				fillTables(c, keys)
 				time.Sleep(sim.TwoRounds)

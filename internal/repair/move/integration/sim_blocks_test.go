@@ -42,8 +42,8 @@ func fillBulk(c *kvtest.Cluster, deleted int) {
 	require.True(c.T, sim.LocalRecords(c, 0)["key0"].Tombstone)
 }
 
-// TestSimFillByBlocks: what the horizon covers comes as it is stored, and the deletes above it come too.
-func TestSimFillByBlocks(t *testing.T) {
+// TestSimRebuildByBlocks: what the horizon covers comes as it is stored, and the deletes above it come too.
+func TestSimRebuildByBlocks(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Partitions = 8 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
