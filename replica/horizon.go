@@ -65,8 +65,8 @@ const (
 	// Fresh means that the record is a write on its way from its coordinator. It arrives either directly or through
 	// ordinary hinted handoff. For hints that were part of a sloppy quorum, see Counted.
 	Fresh Source = iota
-	// WrittenBack means that the record comes from read repair.
-	WrittenBack
+	// ReadRepair means that the record comes from a read that repairs the replica.
+	ReadRepair
 	// Exchanged means that the record was just copied from another owner's current data, as in anti-entropy or
 	// rebalancing.
 	Exchanged

@@ -26,10 +26,10 @@ func TestJudge(t *testing.T) {
 		{replica.Fresh, 5, 21, false, replica.Reread}, // an old sibling
 		{replica.Fresh, 21, 22, false, replica.Take},  // siblings
 		{replica.Fresh, 10, 10, true, replica.Refuse}, // it would be stored nowhere
-		{replica.WrittenBack, 21, 21, false, replica.Take},
-		{replica.WrittenBack, 20, 20, false, replica.Reread},
-		{replica.WrittenBack, 5, 21, false, replica.Reread},
-		{replica.WrittenBack, 10, 10, true, replica.Ignore},
+		{replica.ReadRepair, 21, 21, false, replica.Take},
+		{replica.ReadRepair, 20, 20, false, replica.Reread},
+		{replica.ReadRepair, 5, 21, false, replica.Reread},
+		{replica.ReadRepair, 10, 10, true, replica.Ignore},
 		{replica.Exchanged, 5, 5, false, replica.Take},
 		{replica.Exchanged, 15, 15, true, replica.Take},
 		{replica.Exchanged, 10, 10, true, replica.Ignore},

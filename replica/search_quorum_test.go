@@ -19,9 +19,9 @@ import (
 
 // quorumRules are what may be left out of the rules of writes and reads.
 type quorumRules struct {
-	synced    bool // reads are answered from what is synced
-	writeBack bool // a read has what it joined written back before it returns
-	restamp   bool // a write that an owner calls superseded is stamped again
+	synced     bool // reads are answered from what is synced
+	readRepair bool // a read has what it joined written back before it returns
+	restamp    bool // a write that an owner calls superseded is stamped again
 }
 
 const (
@@ -58,7 +58,7 @@ type quorumWrite struct {
 
 type quorumRead struct {
 	step   readStep
-	joined uint8 // while it is written back
+	joined uint8 // while it is read-repaired
 	least  uint8 // the stamp that it must not go behind
 	after  uint8 // writes that were acknowledged when it began
 }
@@ -285,7 +285,7 @@ func (s *quorumSearch) read(at quorumState, k int) {
 		switch {
 		case r.Verdict() != replica.Done:
 			s.answered(n)
-		case s.rules.writeBack && !r.Agreed():
+		case s.rules.readRepair && !r.Agreed():
 			x.step, x.joined = readWritesBack, stamp
 			for j := range n.owners {
 				if r.Holds(j) {
@@ -336,7 +336,7 @@ func TestSearchQuorum(t *testing.T) {
 	}{
 		{"all rules", true, 2, 2, func(*quorumRules) {}},
 		{"reads of what is not synced", false, 1, 2, func(r *quorumRules) { r.synced = false }},
-		{"no write-back", false, 1, 2, func(r *quorumRules) { r.writeBack = false }},
+		{"no read repair", false, 1, 2, func(r *quorumRules) { r.readRepair = false }},
 		{"superseded writes are acknowledged", false, 2, 1, func(r *quorumRules) { r.restamp = false }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

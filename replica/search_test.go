@@ -21,12 +21,12 @@ import (
 // searchRules are what may be left out of the rules of the horizon (I5), or of reads
 // (I4), to see that it is missed.
 type searchRules struct {
-	promise   bool // what comes late is refused
-	merge     bool // a round merges before it records
-	newer     bool // also what is newer than its horizon
-	recorded  bool // tombstones are kept until a horizon covers them
-	writeBack bool // a read has what it joined written back before it returns
-	reread    bool // a write-back that comes late is compared with what there is now
+	promise    bool // what comes late is refused
+	merge      bool // a round merges before it records
+	newer      bool // also what is newer than its horizon
+	recorded   bool // tombstones are kept until a horizon covers them
+	readRepair bool // a read has what it joined written back before it returns
+	reread     bool // a read repair that comes late is compared with what there is now
 
 	incomplete bool // an owner that lost data answers no read and takes part in no round
 	yield      bool // the others promise up to what it may have acknowledged
@@ -63,7 +63,7 @@ type searchState struct {
 	pending, acks      [searchWrites + 1]uint8 // by write: owners
 	least              uint8                   // the newest write that was acknowledged or read
 	backs              [searchOwners]uint8     // writes on their way back to an owner: a set
-	reading            uint8                   // what a read joined, that waits for its write-back
+	reading            uint8                   // what a read joined, that waits for its read repair
 	backed             uint8                   // owners that have it
 	step, horizon      uint8                   // of the round; step 0: there is none
 	rounds, reads      uint8
@@ -455,7 +455,7 @@ func (s *search) read(at searchState, i, j int) {
 	}
 	n := at
 	n.reads++
-	if r.Agreed() || !s.rules.writeBack {
+	if r.Agreed() || !s.rules.readRepair {
 		n.least = max(n.least, w)
 		s.add(n)
 		return
@@ -471,7 +471,7 @@ func (s *search) read(at searchState, i, j int) {
 	s.add(n)
 }
 
-// takeBack has owner i take a write that was written back, and the read return once a
+// takeBack has owner i take a write that was read-repaired, and the read return once a
 // quorum has it. One that comes late is taken as another owner has it now.
 func (s *search) takeBack(at searchState, i int, w uint8) {
 	end := func(n searchState, holds bool) {
@@ -485,7 +485,7 @@ func (s *search) takeBack(at searchState, i int, w uint8) {
 		s.add(n)
 	}
 	n := at
-	switch s.judge(&n, i, w, replica.WrittenBack) {
+	switch s.judge(&n, i, w, replica.ReadRepair) {
 	case replica.Take:
 		s.join(&n, i, w)
 		end(n, true)
@@ -620,7 +620,7 @@ func TestSearchHorizon(t *testing.T) {
 		{"no merge", false, 2, 1, 1, func(r *searchRules) { r.merge = false }},
 		{"no merge of what is newer", false, 3, 2, 1, func(r *searchRules) { r.newer = false }},
 		{"no horizon", false, 2, 0, 1, func(r *searchRules) { r.recorded = false }},
-		{"no write-back", false, 2, 0, 2, func(r *searchRules) { r.writeBack = false }},
+		{"no read repair", false, 2, 0, 2, func(r *searchRules) { r.readRepair = false }},
 		{"no second look", false, 2, 1, 2, func(r *searchRules) { r.reread = false }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

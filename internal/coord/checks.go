@@ -134,6 +134,6 @@ func (u *strongUpdate) assertWriteIsFromLastFuncRun(wrote *vclock.Set) {
 // assertRecordIsNotDigest asserts that a read returns a full record rather than a digest.
 func assertRecordIsNotDigest(key string, got *GetResult) {
 	if got.Digest {
-		invariants.Check(false, "write-back", "a read of %q answers with a digest", key)
+		invariants.Check(false, "read-repair", "a read of %q answers with a digest", key)
 	}
 }

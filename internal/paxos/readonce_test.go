@@ -12,10 +12,10 @@ import (
 // An arrival is one message at one of three owners.
 type arrival struct {
 	owner int
-	what  string // "write", "newer" or "write-back"
+	what  string // "write", "newer" or "read repair"
 }
 
-// TestSearchReadOnce: a plain write, its write-back and a newer write reach three owners in every order. No
+// TestSearchReadOnce: a plain write, its read repair and a newer write reach three owners in every order. No
 // read counts a majority for the write while its coordinator counts one against it (rule: read-once).
 func TestSearchReadOnce(t *testing.T) {
 	var owners [3]Acceptor
@@ -24,7 +24,7 @@ func TestSearchReadOnce(t *testing.T) {
 	for i := range owners {
 		arrivals = append(arrivals, arrival{i, "write"}, arrival{i, "newer"})
 	}
-	for order := range orders(append(arrivals, arrival{1, "write-back"}, arrival{2, "write-back"})) {
+	for order := range orders(append(arrivals, arrival{1, "read repair"}, arrival{2, "read repair"})) {
 		stamp += 2
 		write, newer := vclock.Dot{Stamp: stamp, Actor: 4}, vclock.Dot{Stamp: stamp + 1, Actor: 8}
 		var above [3]vclock.Dot
@@ -40,7 +40,7 @@ func TestSearchReadOnce(t *testing.T) {
 				if m.owner == 0 && above[0].IsZero() { // the read finds it there
 					holders++
 				}
-			case "write-back":
+			case "read repair":
 				if above[m.owner].IsZero() {
 					a.MarkWriteReceivedIndirectly(token, write)
 				}

@@ -115,7 +115,7 @@ func TestIncompleteOwnerDoesNotVote(t *testing.T) {
 	require.NoError(t, underBallot(s, replica.Fresh))
 	require.NoError(t, s.Damage.MarkStaleDirectory("a test says so"))
 	require.Equal(t, errs.Damaged, underBallot(s, replica.Fresh))
-	require.NoError(t, underBallot(s, replica.WrittenBack))
+	require.NoError(t, underBallot(s, replica.ReadRepair))
 }
 
 // TestChangesDrain: an epoch or a closed timestamp is in force only when all that was accepted before

@@ -34,10 +34,10 @@ func TestLateAcceptAfterItsCopy(t *testing.T) {
 			source replica.Source
 			age    time.Duration
 		}{
-			{"read repair", Remote, replica.WrittenBack, 0},
+			{"read repair", Remote, replica.ReadRepair, 0},
 			{"exchange", Background, replica.Exchanged, 0},
 			{"hint", Background, replica.Fresh, 0},
-			{"old read repair", Remote, replica.WrittenBack, time.Minute},
+			{"old read repair", Remote, replica.ReadRepair, time.Minute},
 			{"old exchange", Background, replica.Exchanged, time.Minute},
 			{"old hint", Background, replica.Fresh, time.Minute},
 		} {

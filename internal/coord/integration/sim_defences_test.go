@@ -22,7 +22,7 @@ import (
 // TestSimDefences switches off one rule of reads and causal writes after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "reads do not wait for the write-back", Find: halfWritten, Off: defences.WaitBack, Backups: []defences.Rule{defences.Exchange, defences.Rounds}, Rule: "K2", Seed: 1},
+		{Name: "reads do not wait for the read repair", Find: halfWritten, Off: defences.AwaitReadRepair, Backups: []defences.Rule{defences.Exchange, defences.Rounds}, Rule: "K2", Seed: 1},
 		{Name: "reads repair no more than they wait for", Find: staleOwner, Off: defences.ReadRepair, Backups: []defences.Rule{defences.Hints, defences.Exchange, defences.Rounds}, Rule: "K5", Seed: 1},
 		{Name: "slow owners are waited for", Find: frozen, Off: defences.SpareReads, Rule: "K8", Seed: 1},
 		{Name: "actors live on", Find: counterReuse, Off: defences.FreshActors, Backups: []defences.Rule{defences.DoubtUnsynced}, Rule: "K1", Seed: 1},

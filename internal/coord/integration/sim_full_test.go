@@ -119,8 +119,8 @@ func TestSimLoneCopyBehindAClosedTimestamp(t *testing.T) {
 	})
 }
 
-// TestSimReadsAtAFullOwnerWriteNothingBack: what a full owner has missed is read from the two others. A write-back could wait
-// for a sync at one of them, at every read.
+// TestSimReadsAtAFullOwnerWriteNothingBack: what a full owner has missed is read from the two others. A read repair
+// could wait for a sync at one of them, at every read.
 func TestSimReadsAtAFullOwnerWriteNothingBack(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Stall: time.Hour}, func(c *kvtest.Cluster) {
 		c.Settle()

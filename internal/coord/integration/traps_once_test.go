@@ -32,9 +32,9 @@ func plainRecord(c *kvtest.Cluster, node int, ahead time.Duration, value string)
 	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.TimestampAtNowPlus(ahead), Actor: s.Self.LastWriterWinsActor(paxos.Tentative)}, Value: []byte(value)}
 }
 
-// overwrittenBeforeWriteBack: a read finds a put at one owner, and another put reaches the other two before
-// the write-back. They will object to the first, which is then made again. So the read must not show it.
-func overwrittenBeforeWriteBack(t *testing.T, c *kvtest.Cluster) error {
+// overwrittenBeforeReadRepair: a read finds a put at one owner, and another put reaches the other two before
+// the read repair. They will object to the first, which is then made again. So the read must not show it.
+func overwrittenBeforeReadRepair(t *testing.T, c *kvtest.Cluster) error {
 	put(t, db(c, 0), "key", "old", kvstore.All)
 	copyTo(t, c, 0, "key", plainRecord(c, 0, 0, "first"))
 	var it kvstore.Item

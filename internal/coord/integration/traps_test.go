@@ -55,7 +55,7 @@ var traps = map[string]trap{
 	"a failed write between strong reads":     {spring: failedWriteStaysAway},
 	"a put at All is read and overtaken":      {spring: overtakenAtAll},
 	"a put at All after one at One":           {spring: allAfterOne},
-	"a put is overwritten under a read":       {options: farApart, spring: overwrittenBeforeWriteBack},
+	"a put is overwritten under a read":       {options: farApart, spring: overwrittenBeforeReadRepair},
 	"a newer put at the owner asked last":     {spring: newerAtTheLastOwner},
 	"a put is built on behind an owner":       {spring: builtOnBehindAFrozenOwner},
 	"a put is read at an owner that restarts": {spring: readAtAnOwnerThatRestarts},

@@ -31,7 +31,7 @@ func (o *Owner) reconcileOldWriteWithOwners(w *store.WriteBatch, deadline time.T
 	// the reader has just seen it at one of them.
 	suffices := func(remote replica.Record) bool {
 		known, err := replica.Join(own.Record, remote)
-		return w.Source != replica.WrittenBack || err != nil || containsWritesUpTo(known, late.Record, before.Promised)
+		return w.Source != replica.ReadRepair || err != nil || containsWritesUpTo(known, late.Record, before.Promised)
 	}
 	remote, ok := o.readFromOtherOwners(v, late.Key, suffices, deadline)
 	if !ok {

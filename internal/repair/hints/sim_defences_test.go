@@ -16,7 +16,7 @@ import (
 
 // TestSimDefences switches off one rule of hints after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	hintsAlone := []defences.Rule{defences.Exchange, defences.Rounds, defences.WriteBack}
+	hintsAlone := []defences.Rule{defences.Exchange, defences.Rounds, defences.QuorumReadRepair}
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
 		{Name: "no hints", Find: missed, Off: defences.Hints, Backups: hintsAlone, Rule: "K5", Seed: 5},
 		{Name: "hints replace each other", Find: hintOrder, Off: defences.HintJoin, Backups: hintsAlone, Rule: "K5", Seed: 1},

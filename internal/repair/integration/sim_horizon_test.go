@@ -304,13 +304,13 @@ func TestSimExpiredSiblings(t *testing.T) {
 		require.NoError(c.T, probe.Compact(c.Node(0).DB()))
 		require.Empty(c.T, sim.LocalRecords(c, 0))
 		require.Len(c.T, sim.LocalRecords(c, 1), 2)
-		writeBacks := func() (n uint64) {
+		readRepairs := func() (n uint64) {
 			for _, node := range c.Nodes() {
 				n += node.DB().Metrics().WriteBacks
 			}
 			return n
 		}
-		before := writeBacks()
+		before := readRepairs()
 		for _, key := range keys {
 			for _, node := range c.Nodes() {
 				for _, level := range []kvstore.Consistency{kvstore.Quorum, kvstore.All} {
@@ -319,7 +319,7 @@ func TestSimExpiredSiblings(t *testing.T) {
 				}
 			}
 		}
-		require.Equal(c.T, before, writeBacks())
+		require.Equal(c.T, before, readRepairs())
 		bytes, err := probe.RunAntiEntropy(c.Node(1).DB())
 		require.NoError(c.T, err)
 		require.Less(c.T, bytes, 1<<10)

@@ -22,8 +22,8 @@ import (
 // TestSimDefences switches off one rule after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "reads do not write back", Find: storm, Off: defences.WriteBack, Rule: "K2", Seed: 1},
-		{Name: "reads of a key with one writer do not write back", Find: oneWriter, Off: defences.WriteBack, Rule: "K4", Seed: 5},
+		{Name: "reads do not repair", Find: storm, Off: defences.QuorumReadRepair, Rule: "K2", Seed: 1},
+		{Name: "reads of a key with one writer do not repair", Find: oneWriter, Off: defences.QuorumReadRepair, Rule: "K4", Seed: 5},
 		{Name: "digests that differ do not count", Find: storm, Off: defences.Digests, Rule: "K2", Seed: 1},
 		{Name: "superseded writes are acknowledged", Find: storm, Off: defences.Restamp, Rule: "K2", Seed: 51},
 		{Name: "failed writes left nothing", Find: storm, Off: defences.Outcomes, Rule: "K7", Seed: 1},

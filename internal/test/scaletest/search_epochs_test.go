@@ -105,11 +105,11 @@ func (s *search) add(prev *epoch, e *topology.Epoch, wishes int) uint16 {
 // need returns the requirement for level Quorum, as package coord computes it.
 func (s *search) need(k kind, before, after set) (need replica.Need) {
 	switch {
-	case k == writingBack && s.without == writeBack:
+	case k == repairing && s.without == readRepair:
 		return need
 	case k == reading && s.without == oldOwners:
 		before = after
-	case k == reading && s.without == jointReads, k == writing && s.without == jointWrites, k == writingBack && s.without == jointWriteBack:
+	case k == reading && s.without == jointReads, k == writing && s.without == jointWrites, k == repairing && s.without == jointReadRepair:
 		after = before
 	}
 	for _, side := range []set{before, after} {

@@ -40,7 +40,7 @@ const (
 	idle kind = iota
 	writing
 	reading
-	writingBack
+	repairing
 	kinds
 )
 
@@ -220,14 +220,14 @@ func (s *search) answer(st state, m int) {
 		case st.found == 0:
 			return
 		default:
-			st.call.kind, st.call.answered, st.found = writingBack, st.found, 0
-			if e.enough[writingBack] == e.enough[writing] {
+			st.call.kind, st.call.answered, st.found = repairing, st.found, 0
+			if e.enough[repairing] == e.enough[writing] {
 				st.call.kind = writing // The read repair now behaves exactly like a write.
 			}
 		}
 	}
 	if e.enough[st.call.kind][st.call.answered] {
-		st.due, st.returned, st.call = true, st.call.kind == writingBack, call{}
+		st.due, st.returned, st.call = true, st.call.kind == repairing, call{}
 	}
 	s.reach(st)
 }
@@ -250,7 +250,7 @@ func (s *search) describe(st state) string {
 	line := fmt.Sprintf("epoch %d, %v to %v; members in %v; write at [%v], due %t, returned %t; asked %v, received [%v]",
 		e.Number, e.owners, setOf(e.Epoch, e.Target().Owners(0)), knows, st.has, st.due, st.returned, st.asked[:len(knows)], st.received)
 	if c := st.call; c.kind != idle {
-		line += fmt.Sprintf("; %s of epoch %d answered by %v", [...]string{writing: "write", reading: "read", writingBack: "write-back"}[c.kind], s.epochs[c.epoch].Number, c.answered)
+		line += fmt.Sprintf("; %s of epoch %d answered by %v", [...]string{writing: "write", reading: "read", repairing: "read repair"}[c.kind], s.epochs[c.epoch].Number, c.answered)
 	}
 	return line
 }

@@ -135,23 +135,23 @@ func TestSearch(t *testing.T) {
 type rule string
 
 const (
-	fence          rule = "requests of earlier epochs are refused"
-	jointWrites    rule = "writes need the new owners"
-	jointReads     rule = "reads need the new owners"
-	oldOwners      rule = "reads need the old owners"
-	writeBack      rule = "reads write back"
-	jointWriteBack rule = "reads write back to the new owners"
-	awaitStreaming rule = "the commit waits for the streaming"
-	commitOnWord   rule = "reports are of the same epoch"
-	sourceEnters   rule = "a source enters the move first"
-	streamAll      rule = "all old owners are streamed from"
-	streamStayers  rule = "owners that stay stream if fewer come than go"
+	fence           rule = "requests of earlier epochs are refused"
+	jointWrites     rule = "writes need the new owners"
+	jointReads      rule = "reads need the new owners"
+	oldOwners       rule = "reads need the old owners"
+	readRepair      rule = "reads write back"
+	jointReadRepair rule = "reads repair the new owners"
+	awaitStreaming  rule = "the commit waits for the streaming"
+	commitOnWord    rule = "reports are of the same epoch"
+	sourceEnters    rule = "a source enters the move first"
+	streamAll       rule = "all old owners are streamed from"
+	streamStayers   rule = "owners that stay stream if fewer come than go"
 )
 
 // The search finds a read that misses the write when any one rule is left out.
 func TestSearchFinds(t *testing.T) {
 	for without, sc := range map[rule]scenario{
-		fence: swap, jointWrites: swap, jointReads: grow, oldOwners: swap, writeBack: swap, jointWriteBack: swap,
+		fence: swap, jointWrites: swap, jointReads: grow, oldOwners: swap, readRepair: swap, jointReadRepair: swap,
 		awaitStreaming: swap, commitOnWord: swap, sourceEnters: swap, streamAll: swap, streamStayers: shrink,
 	} {
 		t.Run(string(without), func(t *testing.T) {
