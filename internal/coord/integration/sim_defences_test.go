@@ -24,7 +24,7 @@ func TestSimDefences(t *testing.T) {
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
 		{Name: "reads do not wait for the read repair", Find: halfWritten, Off: defences.AwaitReadRepair, Backups: []defences.Rule{defences.Exchange, defences.Rounds}, Rule: "K2", Seed: 1},
 		{Name: "reads repair no more than they wait for", Find: staleOwner, Off: defences.ReadRepair, Backups: []defences.Rule{defences.Hints, defences.Exchange, defences.Rounds}, Rule: "K5", Seed: 1},
-		{Name: "slow owners are waited for", Find: frozen, Off: defences.SpareReads, Rule: "K8", Seed: 1},
+		{Name: "slow owners are waited for", Find: frozen, Off: defences.HedgedReads, Rule: "K8", Seed: 1},
 		{Name: "actors live on", Find: counterReuse, Off: defences.FreshActors, Backups: []defences.Rule{defences.DoubtUnsynced}, Rule: "K1", Seed: 1},
 		{Name: "one actor for plain and causal writes", Find: slowOwner, Off: defences.CausalActors, Rule: "K1", Seed: 1},
 		{Name: "causal writes do not take turns", Find: causalShort, Off: defences.KeyLocks, Rule: "K1", Seed: 4},

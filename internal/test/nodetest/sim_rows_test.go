@@ -463,7 +463,7 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 		Peaks: []check.PeakAndLimit{
 			{Name: "attempts", Value: attempts.Load(), Limit: most()},
 			{Name: "attempts of the nodes themselves", Value: int64(own), Limit: int64(calls / 10)},
-			{Name: "spare reads", Value: int64(spare), Limit: int64(calls / 20)},
+			{Name: "hedged reads", Value: int64(spare), Limit: int64(calls / 20)},
 		},
 	})
 	if after < 0.95 {
