@@ -9,9 +9,9 @@
 //	  Request       ───────────────────▶   merges the record into its WAL,
 //	                                       answers after the sync
 //	  Write.Ack / Superseded / Fail  ◀──   Reply
-//	  Write.Verdict: pending, done, restamp, impossible
+//	  Write.Verdict: pending, done, raise timestamp, impossible
 //
-// The verdict [Restamp] tells the coordinator to retry the write with a higher timestamp.
+// The verdict [RaiseTimestamp] tells the coordinator to retry the write with a higher timestamp.
 //
 // A causal write takes two steps. Any node forwards it to an owner, which stores it and then sends the resulting
 // record to the other owners. A node whose clock is wrong also uses a ForwardRequest, to have another member

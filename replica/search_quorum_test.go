@@ -19,9 +19,9 @@ import (
 
 // quorumRules are what may be left out of the rules of writes and reads.
 type quorumRules struct {
-	synced     bool // reads are answered from what is synced
-	readRepair bool // a read has what it joined written back before it returns
-	restamp    bool // a write that an owner calls superseded is stamped again
+	synced         bool // reads are answered from what is synced
+	readRepair     bool // a read has what it joined written back before it returns
+	raiseTimestamp bool // a write that an owner calls superseded is stamped again
 }
 
 const (
@@ -208,7 +208,7 @@ func (s *quorumSearch) deliver(n quorumState, i int, stamp uint8) {
 	o.coming &^= 1 << stamp
 	w := n.by[stamp] - 1
 	switch {
-	case o.shows <= stamp || !s.rules.restamp:
+	case o.shows <= stamp || !s.rules.raiseTimestamp:
 		o.shows = max(o.shows, stamp)
 		o.taken |= 1 << stamp
 		if o.synced >= stamp {
@@ -241,7 +241,7 @@ func (s *quorumSearch) answered(n quorumState) {
 		case replica.Done:
 			n.acked |= 1 << w
 			n.most = max(n.most, stamp)
-		case replica.Restamp:
+		case replica.RaiseTimestamp:
 			for stamp = uint8(q.Newer().Stamp); stamp <= s.last && n.by[stamp] != 0; stamp++ {
 			}
 			if stamp > s.last {
@@ -337,7 +337,7 @@ func TestSearchQuorum(t *testing.T) {
 		{"all rules", true, 2, 2, func(*quorumRules) {}},
 		{"reads of what is not synced", false, 1, 2, func(r *quorumRules) { r.synced = false }},
 		{"no read repair", false, 1, 2, func(r *quorumRules) { r.readRepair = false }},
-		{"superseded writes are acknowledged", false, 2, 1, func(r *quorumRules) { r.restamp = false }},
+		{"superseded writes are acknowledged", false, 2, 1, func(r *quorumRules) { r.raiseTimestamp = false }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := quorumSearch{rules: quorumRules{true, true, true}, writes: tt.writes, reads: tt.reads, last: firstStamps + 1}

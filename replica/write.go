@@ -16,9 +16,9 @@ const (
 	Pending Verdict = iota
 	// Done means that enough owners have answered to satisfy the requested consistency level.
 	Done
-	// Restamp means that an owner holds a write of the key with a higher timestamp. The coordinator must retry with
-	// a timestamp above Write.Newer. Otherwise its write could lose to one that had finished before it began.
-	Restamp
+	// RaiseTimestamp means that an owner holds a write of the key with a higher timestamp. The coordinator must retry
+	// with a timestamp above Write.Newer. Otherwise its write could lose to one that had finished before it began.
+	RaiseTimestamp
 	// Impossible means that so many owners have failed that the rest cannot satisfy the requested consistency
 	// level.
 	Impossible
@@ -71,7 +71,7 @@ func (w *Write) Verdict() Verdict {
 	case w.need.Met(w.acked):
 		return Done
 	case w.superseded:
-		return Restamp
+		return RaiseTimestamp
 	case !w.need.Possible(w.failed, w.owners):
 		return Impossible
 	}

@@ -47,7 +47,7 @@ func (r *race) answer(t writeTally, w Write, stamp uint64, number int) {
 			r.hidden++
 		}
 		return
-	case replica.Restamp:
+	case replica.RaiseTimestamp:
 		w.responders = append([]uint64(nil), w.responders...)
 		new(Coordinator).prepareRetryWithNewTimestamp(&w, t.Newer(), t.ownersThatStored(r.targets), 0)
 		r.attempt(w, w.above.Stamp+1, number+1)
@@ -99,11 +99,11 @@ func TestWriteEndsAboveEarlierOnes(t *testing.T) {
 func TestNoGuessAtAll(t *testing.T) {
 	objection := writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: 9, Actor: new(store.LocalNode).LastWriterWinsActor(paxos.Tentative)}}
 	for owners := 1; owners <= 5; owners++ {
-		targets, restamps := make([]cluster.Target, owners), 0
+		targets, raisedTimestamps := make([]cluster.Target, owners), 0
 		var search func(now writeTally, objections int)
 		search = func(now writeTally, objections int) {
-			if now.attemptVerdict(targets) == replica.Restamp && !now.canKeepTimestamp(targets) {
-				restamps++
+			if now.attemptVerdict(targets) == replica.RaiseTimestamp && !now.canKeepTimestamp(targets) {
+				raisedTimestamps++
 				require.Less(t, owners-objections, replica.Majority(owners), "%v", now.answers)
 			}
 			require.True(t, now.isDecided(targets) || now.pending > 0)
@@ -121,7 +121,7 @@ func TestNoGuessAtAll(t *testing.T) {
 		start.reset(replica.Need{Count: owners}, owners, time.Now())
 		start.orderedWithPaxos = true
 		search(start, 0)
-		require.Positive(t, restamps)
+		require.Positive(t, raisedTimestamps)
 	}
 }
 

@@ -14,10 +14,10 @@ import (
 // whether the write was ever visible there (tracing).
 //
 // The arrows in the diagram are WriteStep values, which are documented below. Two of them give the write a higher
-// timestamp: "restamp" after it lost to another last-writer-wins write, and "retry" after it lost to a Paxos
+// timestamp: "raise" after it lost to another last-writer-wins write, and "retry" after it lost to a Paxos
 // ballot.
 //
-//	resend, restamp, follow epoch
+//	resend, raise, follow epoch
 //	  +-----+
 //	  |     v        inquire                     trace
 //	  +--- sending -----------> inquiring ------------------> tracing
@@ -25,7 +25,7 @@ import (
 //	        | | +-----------------+   |                        |   |
 //	        | |   resend, retry       |                        |   |
 //	        | +-----------------------|------------------------+   |
-//	        |     restamp, retry      |                            |
+//	        |     raise, retry        |                            |
 //	        v                         v                            v
 //	   acknowledge,              replicate,            acknowledge, replicate,
 //	   fail                      propose, give up      propose, give up, fail
@@ -95,8 +95,8 @@ const (
 	WriteResend WriteStep = iota
 	// WriteFollowEpoch resends the write with the same dot after a membership change, to the key's current owners.
 	WriteFollowEpoch
-	// WriteRestamp retries with a higher timestamp, after an owner has reported that it holds a newer write.
-	WriteRestamp
+	// WriteRaiseTimestamp retries with a higher timestamp, after an owner has reported that it holds a newer write.
+	WriteRaiseTimestamp
 	// WriteRetryAboveBallot retries with a higher timestamp, after a Paxos write has superseded this write without
 	// reading it.
 	WriteRetryAboveBallot
@@ -127,7 +127,7 @@ func (f WriteAttemptSummary) NextStep() WriteStep {
 	if f.State == Inquiring {
 		return f.nextStepAfterQuorumRead()
 	}
-	superseded := f.Verdict == replica.Restamp
+	superseded := f.Verdict == replica.RaiseTimestamp
 	switch {
 	case f.Verdict == replica.Done:
 		return WriteAcknowledge
@@ -143,7 +143,7 @@ func (f WriteAttemptSummary) NextStep() WriteStep {
 	case f.MayHaveBeenRead:
 		return WriteInquire
 	case superseded:
-		return WriteRestamp
+		return WriteRaiseTimestamp
 	case f.OwnersChanged:
 		return WriteFollowEpoch
 	}
@@ -177,7 +177,7 @@ func (f WriteAttemptSummary) nextStepGivenWriteVisibility() WriteStep {
 		return WriteReplicate
 	case !f.MetBallot && !f.Preempted:
 		// No Paxos ballot can have read the write, so retry it with a new timestamp.
-		return WriteRestamp
+		return WriteRaiseTimestamp
 	case f.Visibility == VisibilityUnknown:
 		return WriteGiveUp
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 func TestWriteDecision(t *testing.T) {
-	const superseded = replica.Restamp
+	const superseded = replica.RaiseTimestamp
 	for name, c := range map[string]struct {
 		facts WriteAttemptSummary
 		want  WriteStep
@@ -18,7 +18,7 @@ func TestWriteDecision(t *testing.T) {
 		"too few owners":                 {WriteAttemptSummary{Verdict: replica.Impossible}, WriteFail},
 		"the time is over":               {WriteAttemptSummary{Verdict: replica.Pending}, WriteFail},
 		"the owners have changed":        {WriteAttemptSummary{Verdict: replica.Impossible, OwnersChanged: true}, WriteFollowEpoch},
-		"a majority holds a newer write": {WriteAttemptSummary{Verdict: superseded}, WriteRestamp},
+		"a majority holds a newer write": {WriteAttemptSummary{Verdict: superseded}, WriteRaiseTimestamp},
 		"a majority has voted even so": {
 			WriteAttemptSummary{Verdict: superseded, OrderedByMajority: true, MayHaveBeenRead: true}, WriteResend,
 		},
@@ -48,7 +48,7 @@ func TestWriteDecision(t *testing.T) {
 			WriteAttemptSummary{State: Tracing, Verdict: superseded, MetBallot: true, Visibility: VisibilityUnknown}, WriteGiveUp,
 		},
 		"but it has never met a ballot": {
-			WriteAttemptSummary{State: Tracing, Verdict: superseded, Visibility: VisibilityUnknown}, WriteRestamp,
+			WriteAttemptSummary{State: Tracing, Verdict: superseded, Visibility: VisibilityUnknown}, WriteRaiseTimestamp,
 		},
 		"the owners change meanwhile": {
 			WriteAttemptSummary{State: Tracing, Verdict: replica.Impossible, OwnersChanged: true}, WriteFollowEpoch,

@@ -85,7 +85,7 @@ func TestBatches(t *testing.T) {
 			value[0] = '?' // copied
 		}
 		require.Equal(t, 300, b.Len())
-		restamps, before := dbs[round%3].Metrics().Restamps, served(dbs)
+		raisedTimestamps, before := dbs[round%3].Metrics().Restamps, served(dbs)
 		require.NoError(t, dbs[round%3].Apply(ctx, &b, kvstore.All)) // nothing is on its way when messages are counted
 		for i, n := range served(dbs) {
 			want := before[i] + 1
@@ -94,7 +94,7 @@ func TestBatches(t *testing.T) {
 			}
 			require.Equal(t, want, n, "messages to node %d", i)
 		}
-		require.Equal(t, restamps, dbs[round%3].Metrics().Restamps, "none was sent again")
+		require.Equal(t, raisedTimestamps, dbs[round%3].Metrics().Restamps, "none was sent again")
 		var keys []string
 		for i := range 500 {
 			keys = append(keys, fmt.Sprint("key", (i*7)%500))

@@ -75,10 +75,10 @@ func TestSimCausalMixed(t *testing.T) {
 // are ahead; a causal one that begins afterwards at a third node, which has not
 // heard of it, is not lost below it.
 func TestSimCausalNotShadowed(t *testing.T) {
-	for _, restamp := range []bool{true, false} {
-		t.Run(fmt.Sprint("restamp ", restamp), func(t *testing.T) {
-			if !restamp {
-				sim.DisableRule(t, defences.Restamp)
+	for _, raiseTimestamp := range []bool{true, false} {
+		t.Run(fmt.Sprint("raise timestamp ", raiseTimestamp), func(t *testing.T) {
+			if !raiseTimestamp {
+				sim.DisableRule(t, defences.RaiseTimestamp)
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
@@ -93,7 +93,7 @@ func TestSimCausalNotShadowed(t *testing.T) {
 				_, err := c.Node(0).Put(ctx, "k", check.NewTestValue("k", 2, 80), kvstore.Replaces(kvstore.Version{}))
 				require.NoError(c.T, err)
 				broken := len(c.Violations()) > 0
-				require.Equal(c.T, !restamp, broken)
+				require.Equal(c.T, !raiseTimestamp, broken)
 			})
 		})
 	}

@@ -43,11 +43,11 @@ func TestSimSkewWithinBounds(t *testing.T) {
 			sim.RequireTestValue(c, (id+1)%3, "k", id)
 			last = v
 		}
-		var restamps uint64
+		var raisedTimestamps uint64
 		for _, n := range c.Nodes() {
-			restamps += n.DB().Metrics().Restamps
+			raisedTimestamps += n.DB().Metrics().Restamps
 		}
-		require.NotZero(c.T, restamps)
+		require.NotZero(c.T, raisedTimestamps)
 		c.Check()
 	})
 }
@@ -187,10 +187,10 @@ func TestSimClockLeaps(t *testing.T) {
 	})
 }
 
-// TestSimRestampFails: a write that would have to be stamped above a dot that is
+// TestSimRaisingTheTimestampFails: a write that would have to be stamped above a dot that is
 // too far ahead of the coordinator's clock fails; what its first attempt left is
 // not called nothing.
-func TestSimRestampFails(t *testing.T) {
+func TestSimRaisingTheTimestampFails(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
 		c.Skew(0, 400*time.Millisecond)

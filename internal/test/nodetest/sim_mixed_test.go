@@ -92,7 +92,7 @@ func TestSimMixed(t *testing.T) {
 // A tally adds up what the nodes did, over the seeds, since their latest start.
 type tally struct {
 	seeds                                         int
-	restamps, readRepairs, hedgedReads            uint64
+	raisedTimestamps, readRepairs, hedgedReads    uint64
 	hints, exchanged, rounds, failures, recovered uint64
 	faults                                        map[string]uint64
 	calls, ok                                     map[string]float64 // by the name of the phase
@@ -121,7 +121,7 @@ func (s *tally) add(c *kvtest.Cluster, phases []check.LivenessPhase) {
 	for _, n := range c.Nodes() {
 		m := n.DB().Metrics()
 		require.Zero(c.T, m.Missing, "%s lacked what all had proven to have", n.ID())
-		s.restamps += m.Restamps
+		s.raisedTimestamps += m.Restamps
 		s.readRepairs += m.WriteBacks
 		s.hedgedReads += m.SpareReads
 		s.hints += m.HintsDelivered
@@ -138,7 +138,7 @@ func (s *tally) success(phase string) float64 { return s.ok[phase] / s.calls[pha
 // sometimes is what must not be zero after many seeds.
 func (s *tally) sometimes() map[string]uint64 {
 	all := map[string]uint64{
-		"a write is stamped again": s.restamps, "a read repairs": s.readRepairs, "a read asks one more owner": s.hedgedReads,
+		"a write is stamped again": s.raisedTimestamps, "a read repairs": s.readRepairs, "a read asks one more owner": s.hedgedReads,
 		"a hint arrives": s.hints, "an exchange brings something": s.exchanged, "a round ends": s.rounds, "a call fails": s.failures, "lost data comes back": s.recovered,
 	}
 	maps.Copy(all, s.faults)

@@ -254,9 +254,9 @@ func TestSimHappensBefore(t *testing.T) {
 					write()
 				}
 			}
-			c.T.Logf("%d writes acknowledged, %d refused, %d unknown, %d stamped again", acknowledged, refused, unknown, restamps(c))
+			c.T.Logf("%d writes acknowledged, %d refused, %d unknown, %d stamped again", acknowledged, refused, unknown, raisedTimestamps(c))
 			require.Greater(c.T, acknowledged, writes/2)
-			require.NotZero(c.T, restamps(c))
+			require.NotZero(c.T, raisedTimestamps(c))
 			for i := range c.Nodes() {
 				c.Skew(i, 0)
 			}
@@ -266,8 +266,8 @@ func TestSimHappensBefore(t *testing.T) {
 	})
 }
 
-// restamps is how often the nodes stamped a write again, above another one.
-func restamps(c *kvtest.Cluster) (n uint64) {
+// raisedTimestamps is how often the nodes stamped a write again, above another one.
+func raisedTimestamps(c *kvtest.Cluster) (n uint64) {
 	for _, node := range c.Nodes() {
 		n += node.DB().Metrics().Restamps
 	}
