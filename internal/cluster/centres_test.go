@@ -14,7 +14,7 @@ import (
 
 // The search has a model of the owners of one key, and the real join of a read. Any of them may reach any others in
 // each step, which covers all cuts. The first three are a data centre, whose nodes restart at will. Node 0 may come
-// back once as an older copy of itself.
+// back once as a stale copy of itself.
 
 // An ownerSet has a bit for each owner.
 type ownerSet uint8
@@ -73,7 +73,7 @@ func (m centresSearch) steps(s twoCentres, node ownerSet) (next []twoCentres) {
 	for heard := ownerSet(0); heard <= m.all && (s.starting|s.confined)&node != 0; heard++ {
 		step(heard&node == 0, func(n *twoCentres) { *n = m.admit(s, node, heard) })
 	}
-	// The rule older-copy covers a vote only once each majority has a member that remembers it.
+	// The rule stale-directory covers a vote only once each majority has a member that remembers it.
 	step(node == 1 && s.starting&1 != 0 && !s.putBack && (s.voted&1 == 0 || !m.majority(m.all&^s.knowing)), func(n *twoCentres) {
 		n.putBack, n.deleted, n.promised, n.purged, n.voted = true, s.deleted&^1, s.promised&^1, s.purged&^1, s.voted&^1
 	})

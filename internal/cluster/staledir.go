@@ -6,7 +6,7 @@ import (
 )
 
 // This file detects a stale data directory, such as a restored disk snapshot, which may hold values that the other
-// nodes have deleted and purged (rule: older-copy).
+// nodes have deleted and purged (rule: stale-directory).
 //
 // Tombstones up to time T are purged only after every owner has recorded on disk that it accepts no more writes at
 // or below T. T then becomes the partition's GC horizon. If a peer's horizon is later than what this node has
@@ -54,7 +54,7 @@ func decodeGCHorizons(b []byte) (runs []replica.FloorRun, fromBackup bool) {
 }
 
 // needsGCHorizonsFrom reports whether to ask member id how far it has purged tombstones. This node asks each member
-// once per start, to check that its own data directory is not an old copy.
+// once per start, to check that its own data directory is not a stale copy.
 func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -62,7 +62,7 @@ func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 }
 
 // repliesAwaitingStaleDirCheck returns the peers' clock readings that carry unchecked tombstone GC horizons.
-// Checking these horizons shows whether the local data directory is an old copy.
+// Checking these horizons shows whether the local data directory is a stale copy.
 func (c *clockMonitor) repliesAwaitingStaleDirCheck() (byNodeID map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -77,7 +77,7 @@ func (c *clockMonitor) repliesAwaitingStaleDirCheck() (byNodeID map[string]clock
 	return byNodeID
 }
 
-// detectStaleDirectory checks whether the local data directory is an old copy, by comparing its tombstone GC
+// detectStaleDirectory checks whether the local data directory is a stale copy, by comparing its tombstone GC
 // progress with the peers'. If so, it marks the directory as stale. Peers with a newer membership epoch are
 // compared later, once this node knows which partitions it still owns.
 func (c *clockMonitor) detectStaleDirectory() {

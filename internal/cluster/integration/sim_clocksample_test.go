@@ -21,7 +21,7 @@ import (
 )
 
 // TestSimClockSample: in a large cluster a node asks only a few others for their time. Wrong
-// clocks, older copies and duplicates are found all the same.
+// clocks, stale directories and duplicates are found all the same.
 func TestSimClockSample(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	nodes := 30
@@ -45,7 +45,7 @@ func TestSimClockSample(t *testing.T) {
 		require.InEpsilon(c.T, 2*4, tap.rate(c), 0.1)
 		sampledRefusals(c, tap)
 		sampledClocks(c)
-		sampledOlderCopy(c)
+		sampledStaleDirectory(c)
 		sampledTwin(c, nodes-1, nodes)
 	})
 }
@@ -131,7 +131,7 @@ func sampledClocks(c *kvtest.Cluster) {
 	skew(len(c.Nodes()), time.Minute, time.Second, func(int) bool { return false })
 }
 
-func sampledOlderCopy(c *kvtest.Cluster) {
+func sampledStaleDirectory(c *kvtest.Cluster) {
 	i := slices.IndexFunc(c.Running(), func(n *kvtest.Node) bool { return len(sim.LocalRecords(c, n.Index)) > 0 })
 	old := c.Node(i).Disk().Strict()
 	for id := range 6 {

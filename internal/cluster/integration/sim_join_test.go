@@ -60,7 +60,7 @@ func TestSimJoin(t *testing.T) {
 }
 
 // TestSimJoinAfterRounds: who joins took no part in the rounds of before. It does not
-// take itself for an old copy that forgot them.
+// take itself for a stale copy that forgot them.
 func TestSimJoinAfterRounds(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Stopped: true, Nodes: 3}, func(c *kvtest.Cluster) {
 		c.Restart(0)

@@ -201,7 +201,7 @@ func TestSimTooManySiblings(t *testing.T) {
 
 // TestSimCounterReuse is kv679: a node that coordinated causal writes loses some of
 // them: what its disk had not synced, the last records of its log, a table, a block of
-// one, or all since an older copy of its directory. What it writes afterwards with no
+// one, or all since a stale copy of its directory. What it writes afterwards with no
 // version, an old one or a fresh one, before anything is repaired, hides nothing that was
 // acknowledged: also if the node does not know that it lost something. With the actor of
 // its former life it does then; what the engine misses it does not take for nothing, so
@@ -230,7 +230,7 @@ func TestSimCounterReuse(t *testing.T) {
 			name, off := find(c, 1, check.NewTestValue("k", 1, 80))
 			erase(c, 1, name, off&^4095, 4096)
 		}},
-		{"all since an older copy", kvstore.SyncAlways, false, func(c *kvtest.Cluster, old *vfs.Mem) { c.PutDisk(1, old) }},
+		{"all since a stale copy", kvstore.SyncAlways, false, func(c *kvtest.Cluster, old *vfs.Mem) { c.PutDisk(1, old) }},
 	} {
 		for _, tt := range []struct {
 			name           string
@@ -239,7 +239,7 @@ func TestSimCounterReuse(t *testing.T) {
 			t.Run(loss.name+", "+tt.name, func(t *testing.T) {
 				if !tt.backups {
 					sim.DisableRule(t, defences.DoubtUnsynced)
-					sim.DisableRule(t, defences.OldCopy)
+					sim.DisableRule(t, defences.StaleDirectory)
 					sim.DisableRule(t, defences.Incomplete)
 				}
 				if !tt.fresh {

@@ -431,7 +431,7 @@ func TestSimCountsTakenOver(t *testing.T) {
 	})
 }
 
-// TestSimCountsTakenOverLate: an owner loses its newest count, as its disk is an older copy, and
+// TestSimCountsTakenOverLate: an owner loses its newest count, as its disk is a stale copy, and
 // gets well while the one is away that is to take over what its former life counted. That one
 // hears late of the lost count, from a hint, and does not count twice what came before it.
 func TestSimCountsTakenOverLate(t *testing.T) {

@@ -219,7 +219,7 @@ func TestSimNoFalseEqual(t *testing.T) {
 			_ = probe.Scrub(c.Node(0).DB())
 		},
 		"rebuild": func(c *kvtest.Cluster) { sim.RestartWithEmptyDisk(c, 0) },
-		"older copy": func(c *kvtest.Cluster) {
+		"stale directory": func(c *kvtest.Cluster) {
 			require.NoError(c.T, c.Node(0).DB().Backup(c.T.Context(), "/copy"))
 			putColdKeys(c, 0, "new", kvstore.All)
 			c.Stop(0)

@@ -28,7 +28,7 @@ func TestSimDefences(t *testing.T) {
 		{Name: "no exchange", Find: behind, Off: defences.Exchange, Backups: []defences.Rule{defences.Hints, defences.Rounds}, Rule: "K5", Seed: 1},
 		{Name: "needs are met by comparisons of what was before", Find: missedLately, Off: defences.NeedCut, Rule: "K5", Seed: 1},
 		{Name: "no rounds", Find: awhileAway, Off: defences.Rounds, Rule: "K5", Seed: 1},
-		{Name: "rounds without those who are away", Find: awhileAway, Off: defences.AllOwners, Backups: []defences.Rule{defences.Exchange, defences.Hints, defences.OldCopy}, Rule: "K1", Seed: 2, Check: "horizon"},
+		{Name: "rounds without those who are away", Find: awhileAway, Off: defences.AllOwners, Backups: []defences.Rule{defences.Exchange, defences.Hints, defences.StaleDirectory}, Rule: "K1", Seed: 2, Check: "horizon"},
 		{Name: "rounds without a merge", Find: awhileAway, Off: defences.Merge, Backups: roundsAlone, Rule: "K1", Seed: 1, Check: "horizon"},
 		{Name: "deletes are forgotten at once", Find: awhileAway, Off: defences.Purge, Backups: []defences.Rule{defences.Hints}, Rule: "K1", Seed: 1},
 		{Name: "what comes late is taken", Find: lateHint, Off: defences.ClosedStamp, Rule: "K1", Seed: 1, Check: "refuse-closed"},
@@ -137,7 +137,7 @@ func TestSimDamageDefences(t *testing.T) {
 		o       kvtest.Options
 		run     func(c *kvtest.Cluster) ([]kvtest.Violation, int)
 	}{
-		{"an older copy is found out", defences.OldCopy, kvtest.Options{}, oldDirectory},
+		{"a stale copy is found out", defences.StaleDirectory, kvtest.Options{}, oldDirectory},
 		{"what others forgot is dropped", defences.RecoveryDrop, kvtest.Options{}, oldDirectory},
 		{"enough others", defences.RecoveryQuorum, kvtest.Options{}, missedByTwo},
 		{"enough others in the data centre", defences.RecoveryQuorum, kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {

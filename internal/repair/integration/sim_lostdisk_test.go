@@ -580,11 +580,11 @@ func TestSimRebuildOfStaleDirectory(t *testing.T) {
 	})
 }
 
-// TestSimRebuildFromStaleDirectory: the owner that would send the bulk is an older copy that nothing has
+// TestSimRebuildFromStaleDirectory: the owner that would send the bulk is a stale copy that nothing has
 // exposed yet. What the other one has purged does not reach the new directory.
 func TestSimRebuildFromStaleDirectory(t *testing.T) {
 	const keys = 30
-	sim.DisableRule(t, defences.OldCopy)
+	sim.DisableRule(t, defences.StaleDirectory)
 	sim.DisableRule(t, defences.Exchange)
 	needed(t, defences.RebuildHighest, nil, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
@@ -610,7 +610,7 @@ func TestSimRebuildFromStaleDirectory(t *testing.T) {
 func TestSimRebuildInTurnsFromStaleDirectory(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const keys = 100
-	sim.DisableRule(t, defences.OldCopy)
+	sim.DisableRule(t, defences.StaleDirectory)
 	sim.DisableRule(t, defences.Exchange)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.Partitions = 1

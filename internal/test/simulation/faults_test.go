@@ -65,7 +65,7 @@ var faults = []fault{
 	{"power cut", 1, time.Second, redial, process, powerCut},
 	{"slow disk", 1, 2 * time.Second, instant, process, slowDisk},
 	{"uneven disks", 1, 10 * time.Second, 0, latency, unevenDisks},
-	{"older copy", 3, time.Second, time.Hour, disk, olderCopy},
+	{"stale directory", 3, time.Second, time.Hour, disk, staleDirectory},
 	{"lost disk", 3, time.Second, time.Hour, disk, loseDisk},
 	{"silent node", 2, 4 * time.Second, redial, network, silence},
 	{"split", 2, 4 * time.Second, redial, network, split},
@@ -279,9 +279,9 @@ func (s *sim) canSpareCopy() bool {
 	return len(s.Running()) >= 3 && s.centres == 1 && !s.happened(placement) && s.whole()
 }
 
-// olderCopy restores a stale copy of a node's disk, after the other nodes have seen the node advance past that
+// staleDirectory restores a stale copy of a node's disk, after the other nodes have seen the node advance past that
 // copy.
-func olderCopy(s *sim, h *harm) func() {
+func staleDirectory(s *sim, h *harm) func() {
 	if !s.calm() || s.happened(disk) || !s.canSpareCopy() {
 		return nil
 	}

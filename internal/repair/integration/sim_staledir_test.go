@@ -26,10 +26,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// TestSimOlderCopyNeverCounts: a node is started from a copy that has keys which the others have
+// TestSimStaleDirectoryNeverCounts: a node is started from a copy that has keys which the others have
 // deleted and purged, and these have restarted since. No call sees such a key, from its first
 // moment on, in whichever order the nodes start.
-func TestSimOlderCopyNeverCounts(t *testing.T) {
+func TestSimStaleDirectoryNeverCounts(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const keys, old = 8, 2
 	for _, tt := range []struct{ nodes, upBefore int }{{3, 2}, {3, 0}, {5, 4}} {
@@ -194,7 +194,7 @@ func TestSimBackAfterMerge(t *testing.T) {
 	require.Less(t, large, small*3/2)
 }
 
-// TestSimOldDirectory: a node comes back with an older copy of its directory, long after
+// TestSimOldDirectory: a node comes back with a stale copy of its directory, long after
 // the others have forgotten what was deleted since. Nothing comes back, and nothing is
 // missed.
 func TestSimOldDirectory(t *testing.T) {
@@ -241,7 +241,7 @@ func TestSimOldDirectoryUnknown(t *testing.T) {
 	})
 }
 
-// goBack gives node 2 an older copy of its directory, from before writes and deletes
+// goBack gives node 2 a stale copy of its directory, from before writes and deletes
 // that the others have forgotten, and starts it after meanwhile.
 func goBack(c *kvtest.Cluster, meanwhile func()) {
 	c.T.Helper()
