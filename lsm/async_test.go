@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// stray leaves, under a lazy policy, a record of a memtable that is in tables by
+// stray leaves, under an asynchronous policy, a record of a memtable that is in tables by
 // now in a segment of the log that is not released: an old value of a key whose
 // tombstone came first.
 func stray(t testing.TB, horizon *atomic.Uint64) (disk *vfs.Mem, o *Options, tree *Tree) {

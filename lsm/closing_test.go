@@ -193,8 +193,8 @@ func TestHold(t *testing.T) {
 	require.Nil(t, tree.version.Load())
 }
 
-// TestCloseDuringShortage: Close begins while a lazy log finds no room for a larger reserve. A closing tree needs
-// none, so it writes what it has acknowledged and ends without an error.
+// TestCloseDuringShortage: Close begins while an asynchronous log finds no room for a larger reserve. A closing tree
+// needs none, so it writes what it has acknowledged and ends without an error.
 func TestCloseDuringShortage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem(1)

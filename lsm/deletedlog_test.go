@@ -70,8 +70,9 @@ func TestNoWriteToDeletedDirectory(t *testing.T) {
 	})
 }
 
-// TestLazyWriteFindsDeletedDirectory: an asynchronous policy acknowledges a write before the log sees it, but no later one.
-func TestLazyWriteFindsDeletedDirectory(t *testing.T) {
+// TestAsyncWriteFindsDeletedDirectory: an asynchronous policy acknowledges a write before the log sees it, but no later
+// one.
+func TestAsyncWriteFindsDeletedDirectory(t *testing.T) {
 	onRealDisk(t, func(t *testing.T) {
 		o := small(vfs.OS)
 		o.Sync = SyncNever

@@ -20,8 +20,8 @@ func requireAfterPowerCut(t *testing.T, disk *vfs.Mem, c content) {
 	c.exactly(t, "after a power cut", rebooted)
 }
 
-// TestLazyApplySyncWaits: under a lazy policy too, ApplySync returns only when the sync has ended.
-func TestLazyApplySyncWaits(t *testing.T) {
+// TestAsyncApplySyncWaits: under an asynchronous policy too, ApplySync returns only when the sync has ended.
+func TestAsyncApplySyncWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem(1)
 		o := small(vfs.Faulty(disk, func(op vfs.Op) error {

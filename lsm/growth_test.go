@@ -83,8 +83,8 @@ func TestReserveOnNearlyFullVolume(t *testing.T) {
 	})
 }
 
-// TestLazyReserveGrowsInSteps: the room for the log's buffer does not make each step tiny.
-func TestLazyReserveGrowsInSteps(t *testing.T) {
+// TestAsyncReserveGrowsInSteps: the room for the log's buffer does not make each step tiny.
+func TestAsyncReserveGrowsInSteps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ops vfs.Tally
 		tree := open(t, &Options{MemtableBytes: 16 << 20, LogBufferBytes: 4 << 20, Sync: SyncNever, FS: vfs.Faulty(vfs.NewMem(1), ops.Note)})

@@ -443,8 +443,8 @@ func TestCloseGivesTheReserveToTheLog(t *testing.T) {
 	})
 }
 
-// TestLazyWriterStaysWithinTheVolume writes at full speed until the volume is full, while the log waits for syncs.
-func TestLazyWriterStaysWithinTheVolume(t *testing.T) {
+// TestAsyncWriterStaysWithinTheVolume writes at full speed until the volume is full, while the log waits for syncs.
+func TestAsyncWriterStaysWithinTheVolume(t *testing.T) {
 	effort.SkipUnlessSystemRun(t)
 	for _, size := range []int{8000, 300_000} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {

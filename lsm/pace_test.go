@@ -66,8 +66,8 @@ func TestThrottle(t *testing.T) {
 	})
 }
 
-// TestLazyWritersPauseSeldom: they keep to the rate, and yet fewer than one write in a hundred waits.
-func TestLazyWritersPauseSeldom(t *testing.T) {
+// TestAsyncWritersPauseSeldom: they keep to the rate, and yet fewer than one write in a hundred waits.
+func TestAsyncWritersPauseSeldom(t *testing.T) {
 	const writers, writes, rate = 16, 2000, 200_000 << 10
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))

@@ -208,9 +208,9 @@ func TestReserveOfLastProcess(t *testing.T) {
 	})
 }
 
-// TestFullLazily: under a lazy policy, too, a full volume refuses writes and flushes, keeps
+// TestFullAsync: under an asynchronous policy, too, a full volume refuses writes and flushes, keeps
 // what was accepted, and is over when there is room. Who closes before that is told.
-func TestFullLazily(t *testing.T) {
+func TestFullAsync(t *testing.T) {
 	for name, policy := range map[string]SyncPolicy{"never": SyncNever, "every": SyncEvery(time.Second)} {
 		for _, room := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s/room=%v", name, room), func(t *testing.T) {

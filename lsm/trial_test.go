@@ -127,7 +127,7 @@ type trial struct {
 	cutting  sync.Mutex    // held while a power cut is made
 	started  atomic.Uint64 // batches submitted
 	durable  atomic.Uint64 // batches that no power cut may take
-	lazy     bool
+	async    bool
 	stepping int // the operation
 }
 
@@ -172,7 +172,7 @@ func newTrial(tb testing.TB, set int, seed uint64) *trial {
 	if set%2 == 1 {
 		x.o.maxTableBytes, x.o.chunkBytes = 1<<10, 2<<10
 	}
-	x.lazy = x.o.Sync.async
+	x.async = x.o.Sync.async
 	if r.IntN(2) == 0 {
 		x.o.pick = randomPick(seed)
 	}
@@ -407,7 +407,7 @@ func (x *trial) learn(r *Record) {
 
 // acked notes that everything submitted was acknowledged, synced or not.
 func (x *trial) acked(synced bool) {
-	if synced || !x.lazy {
+	if synced || !x.async {
 		x.durable.Store(x.started.Load())
 	}
 }

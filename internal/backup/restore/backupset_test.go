@@ -260,7 +260,7 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 			require.NoError(c.T, c.Node(0).Delete(ctx, fmt.Sprint("gone", i)))
 		}
 		time.Sleep(sim.TwoRounds)
-		if policy == kvstore.SyncAlways { // a lazy log keeps them longer; there the copies must not pool
+		if policy == kvstore.SyncAlways { // an asynchronous log keeps them longer; there the copies must not pool
 			require.Zero(c.T, sim.CompactAndCountTombstones(c))
 		}
 		backups = append(backups, s.take(1), s.take(2))

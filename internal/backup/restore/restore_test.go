@@ -202,9 +202,9 @@ func TestRestoreHintsAndParts(t *testing.T) {
 // No other backup could add anything to that of a one-node cluster, even if a crash has lost unsynced writes.
 func TestRestoreOfLoneNodeIsComplete(t *testing.T) {
 	for name, configure := range map[string]func(int, *kvstore.Options){
-		"default":   nil,
-		"sloppy":    func(_ int, o *kvstore.Options) { o.SloppyQuorum = true },
-		"lazy sync": func(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncNever },
+		"default":    nil,
+		"sloppy":     func(_ int, o *kvstore.Options) { o.SloppyQuorum = true },
+		"async sync": func(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncNever },
 	} {
 		t.Run(name, func(t *testing.T) {
 			withShelf(t, &kvtest.Options{Nodes: 1, Configure: configure}, func(c *kvtest.Cluster, s *shelf) {

@@ -26,7 +26,7 @@ import (
 // TestSimOtherKeysOvertakeNoWrite: while a write is on its way, the owners put newer writes of other keys into
 // the table that has the key's old value.
 func TestSimOtherKeysOvertakeNoWrite(t *testing.T) {
-	for name, sync := range map[string]kvstore.SyncPolicy{"synced": kvstore.SyncAlways, "lazy": kvstore.SyncEvery(time.Second)} {
+	for name, sync := range map[string]kvstore.SyncPolicy{"synced": kvstore.SyncAlways, "async": kvstore.SyncEvery(time.Second)} {
 		t.Run(name, func(t *testing.T) {
 			o := regions(40 * time.Millisecond)
 			o.Configure = func(_ int, o *kvstore.Options) { o.Sync = sync }

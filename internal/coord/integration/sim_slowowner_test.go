@@ -237,12 +237,12 @@ func putAtOne(c *kvtest.Cluster, n int) time.Duration {
 	return c.Now() - began
 }
 
-func syncLazily(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncEvery(time.Second) }
+func asyncPolicy(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncEvery(time.Second) }
 
 // TestSimAhead: writes at One that outrun the other owners slow their caller, and leave no hints.
 func TestSimAhead(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	sim.Run(t, 1, &kvtest.Options{Configure: syncLazily}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Configure: asyncPolicy}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		putAtOne(c, 1) // the first waits for the disk
 		c.Settle()
@@ -256,7 +256,7 @@ func TestSimAhead(t *testing.T) {
 
 // TestSimAheadOfSilentOwners: they hold the caller up once, and briefly.
 func TestSimAheadOfSilentOwners(t *testing.T) {
-	sim.Run(t, 1, &kvtest.Options{Configure: syncLazily}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Configure: asyncPolicy}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		putAtOne(c, 1) // the first waits for the disk
 		c.Settle()
@@ -271,7 +271,7 @@ func TestSimAheadOfSilentOwners(t *testing.T) {
 // TestSimAheadOfFarOwners: other data centres hold nobody up.
 func TestSimAheadOfFarOwners(t *testing.T) {
 	apart := func(i int, o *kvstore.Options) {
-		syncLazily(i, o)
+		asyncPolicy(i, o)
 		o.DataCenter = fmt.Sprint("centre", i)
 	}
 	sim.Run(t, 1, &kvtest.Options{Configure: apart}, func(c *kvtest.Cluster) {
@@ -282,9 +282,9 @@ func TestSimAheadOfFarOwners(t *testing.T) {
 	})
 }
 
-// TestSimLazyOwnerHangs: an owner that confirms writes without waiting for its log stops that
+// TestSimAsyncOwnerHangs: an owner that confirms writes without waiting for its log stops that
 // soon after its disk does.
-func TestSimLazyOwnerHangs(t *testing.T) {
+func TestSimAsyncOwnerHangs(t *testing.T) {
 	every := func(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncEvery(50 * time.Millisecond) }
 	kvtest.Run(t, 1, &kvtest.Options{Configure: every}, func(c *kvtest.Cluster) {
 		c.Ready()

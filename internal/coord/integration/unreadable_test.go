@@ -55,7 +55,7 @@ func TestSimWriteActsOnceBesideUnreadableTables(t *testing.T) {
 			want: "first, second",
 		},
 	}
-	policies := map[string]kvstore.SyncPolicy{"synced": kvstore.SyncAlways, "lazy": kvstore.SyncEvery(time.Second)}
+	policies := map[string]kvstore.SyncPolicy{"synced": kvstore.SyncAlways, "async": kvstore.SyncEvery(time.Second)}
 	for writeName, scene := range writes {
 		for policyName, sync := range policies {
 			t.Run(writeName+"/"+policyName, func(t *testing.T) {

@@ -44,9 +44,9 @@ func TestSimIdleWritesNothing(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const data = 1 << 20
 	for name, set := range map[string]func(*kvstore.Options){
-		"plain":           func(*kvstore.Options) {},
-		"causal and lazy": func(o *kvstore.Options) { o.Conflicts, o.Sync = kvstore.KeepSiblings, kvstore.SyncEvery(time.Second) },
-		"sloppy":          func(o *kvstore.Options) { o.SloppyQuorum = true },
+		"plain":            func(*kvstore.Options) {},
+		"causal and async": func(o *kvstore.Options) { o.Conflicts, o.Sync = kvstore.KeepSiblings, kvstore.SyncEvery(time.Second) },
+		"sloppy":           func(o *kvstore.Options) { o.SloppyQuorum = true },
 	} {
 		t.Run(name, func(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: func(_ int, o *kvstore.Options) { set(o) }}, func(c *kvtest.Cluster) {

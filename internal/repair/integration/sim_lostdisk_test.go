@@ -526,7 +526,7 @@ func deleteAndPurge(c *kvtest.Cluster, keys int) {
 	}
 	sim.Flush(c, 0, 1, 2)
 	time.Sleep(sim.TwoRounds)
-	for i := range c.Nodes() { // a lazy log keeps what was flushed from being purged
+	for i := range c.Nodes() { // an asynchronous log keeps what was flushed from being purged
 		c.Stop(i)
 		c.Restart(i)
 		c.Settle()

@@ -53,10 +53,10 @@ func TestSimNoHorizonAfterFailedMerge(t *testing.T) {
 	})
 }
 
-// TestSimMergeIsSynced: under a lazy policy an owner has on its disk all that it holds when it reports its merge.
-// The others may purge from then on.
+// TestSimMergeIsSynced: under an asynchronous policy an owner has on its disk all that it holds when it reports its
+// merge. The others may purge from then on.
 func TestSimMergeIsSynced(t *testing.T) {
-	byHand(t, lazily, func(c *kvtest.Cluster, step func(int, byte) error) {
+	byHand(t, withAsyncSync, func(c *kvtest.Cluster, step func(int, byte) error) {
 		require.NoError(c.T, c.Node(1).Delete(ctx, "key", kvstore.All))
 		require.NoError(c.T, step(0, replica.RoundMerge))
 		rebooted, err := lsm.Open(probe.DataDir("/node"), &lsm.Options{FS: c.Node(0).Disk().Strict(), MemoryBytes: 1 << 20})

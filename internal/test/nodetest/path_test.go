@@ -150,7 +150,7 @@ func TestPathCost(t *testing.T) {
 			return err
 		}
 	}
-	lazy := func(o *kvstore.Options) {
+	async := func(o *kvstore.Options) {
 		quiet(o)
 		o.Sync = kvstore.SyncEvery(time.Second)
 	}
@@ -165,7 +165,7 @@ func TestPathCost(t *testing.T) {
 		// A synced put needs two cases. Its system calls are stable only with slowSyncs, whose file system allocates.
 		{"synced put", quiet, put, 0.4, unchecked, 0.5},
 		{"synced put with slow syncs", slowSyncs, put, 0.4, 1.1, unchecked},
-		{"unsynced put", lazy, put, 0.35, 0.8, 0.5},
+		{"unsynced put", async, put, 0.35, 0.8, 0.5},
 		{"get at Quorum", quiet, get(kvstore.Quorum), 0.18, 0.36, 1.5},
 		{"get at One", quiet, get(kvstore.One), 0.02, 0.04, 1.5},
 	} {

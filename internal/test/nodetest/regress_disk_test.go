@@ -196,9 +196,9 @@ func TestFullVolumes(t *testing.T) {
 	})
 }
 
-// TestFullVolumeLazily: under a lazy policy, too, a full volume is over when there is room,
+// TestFullVolumeAsync: under an asynchronous policy, too, a full volume is over when there is room,
 // and holds up no Close.
-func TestFullVolumeLazily(t *testing.T) {
+func TestFullVolumeAsync(t *testing.T) {
 	var s sim.FaultyDisk
 	disk := vfs.NewMem(1)
 	o := &kvstore.Options{FS: vfs.Faulty(disk, s.InjectedError), Sync: kvstore.SyncNever}
@@ -237,8 +237,8 @@ func TestFullVolumeLazily(t *testing.T) {
 	require.Equal(t, "after", string(it.Value))
 }
 
-// TestLazyPressure: callers that write faster than the log wait for it, and are not refused.
-func TestLazyPressure(t *testing.T) {
+// TestAsyncPressure: callers that write faster than the log wait for it, and are not refused.
+func TestAsyncPressure(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	db, err := kvstore.Open(t.TempDir(), &kvstore.Options{Sync: kvstore.SyncNever, MemoryBytes: 16 << 20})
 	require.NoError(t, err)

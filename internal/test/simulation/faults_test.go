@@ -166,11 +166,11 @@ func (s *sim) mayCrash() bool { return s.mayCrashAll() || s.calm() && s.canSpare
 
 // mayCrashAll reports whether any number of nodes may lose power. Owners that have all lost unsynced writes merge
 // what remains, but they need an operator if one of them has lost more data.
-func (s *sim) mayCrashAll() bool { return s.lazy == 0 || s.forfeits && !s.happened(disk) }
+func (s *sim) mayCrashAll() bool { return s.async == 0 || s.forfeits && !s.happened(disk) }
 
 // cutPower crashes the nodes, and records whether writes may have been lost.
 func (s *sim) cutPower(nodes ...int) {
-	if s.lazy > 0 {
+	if s.async > 0 {
 		s.lostUnsynced = true
 		s.lostWrites = s.lostWrites || len(nodes) > 1 || !s.calm() || !s.canSpareCopy()
 	}

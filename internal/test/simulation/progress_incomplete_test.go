@@ -19,7 +19,7 @@ import (
 func TestSimProgressNeedsCompleteOwners(t *testing.T) {
 	s := &sim{dice: dice{rand.New(rand.NewPCG(1, 0))}}
 	s.world = world{nodes: 3, replicas: 3, zones: 1, centres: 1, delay: time.Millisecond}
-	s.lazy = time.Second
+	s.async = time.Second
 	kvtest.Run(t, 1, s.options(), func(c *kvtest.Cluster) {
 		s.Cluster = c
 		s.awaitWhole()

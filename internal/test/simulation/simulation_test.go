@@ -83,7 +83,7 @@ type sim struct {
 	client kvstore.Store
 	epoch  time.Time
 
-	// lostUnsynced says that a node has crashed under a lazy policy, and lostWrites that it may have had the
+	// lostUnsynced says that a node has crashed under an asynchronous policy, and lostWrites that it may have had the
 	// last copy of a write.
 	lostUnsynced, lostWrites bool
 	// stuck says that the cluster has not healed.

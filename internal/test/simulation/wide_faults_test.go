@@ -42,7 +42,7 @@ func longOutage(s *sim, h *harm) func() {
 // sickDisk gives a running node's disk one of kvtest's faults. It leaves out a platform, which would stop the node
 // meanwhile, and an asynchronous sync policy, under which the fault would destroy acknowledged writes.
 func sickDisk(s *sim, h *harm) func() {
-	if s.platform != nil || s.lazy > 0 {
+	if s.platform != nil || s.async > 0 {
 		return nil
 	}
 	node := h.nodes[0]

@@ -18,8 +18,8 @@ type width struct {
 	load int
 	// padding is added to the values of registers, so that reads compare digests.
 	padding int
-	// lazy is the interval of SyncEvery, or zero if every write is synced.
-	lazy time.Duration
+	// async is the interval of SyncEvery, or zero if every write is synced.
+	async time.Duration
 	// forfeits lets owners with an asynchronous sync policy crash together, which loses writes.
 	forfeits bool
 	// sloppy makes some writes use a sloppy quorum, and sessions makes some callers use a session.
@@ -41,8 +41,8 @@ type width struct {
 }
 
 func (w width) String() string {
-	return fmt.Sprintf("load %d B/s, padding %d B, lazy %v, forfeits %v, sloppy %v, sessions %v, repeats %v, bursts %v, reads at One %v, steps %v\npushed %v, stream %v",
-		w.load, w.padding, w.lazy, w.forfeits, w.sloppy, w.sessions, w.repeats, w.bursts, w.readsOne, w.steps, w.pushed, w.stream)
+	return fmt.Sprintf("load %d B/s, padding %d B, async %v, forfeits %v, sloppy %v, sessions %v, repeats %v, bursts %v, reads at One %v, steps %v\npushed %v, stream %v",
+		w.load, w.padding, w.async, w.forfeits, w.sloppy, w.sessions, w.repeats, w.bursts, w.readsOne, w.steps, w.pushed, w.stream)
 }
 
 // widened wraps a world generator so that two worlds in three get background work, long distances and rarer
@@ -61,7 +61,7 @@ func (w *world) widen(d dice) {
 	w.width = width{
 		load:     oneOf(d, 0, 0, 0, 0, 200<<10, 1<<20),
 		padding:  oneOf(d, 0, 0, 600),
-		lazy:     oneOf(d, 0, 0, 0, 100*time.Millisecond),
+		async:    oneOf(d, 0, 0, 0, 100*time.Millisecond),
 		forfeits: d.oneIn(4),
 		sloppy:   w.platform == nil && d.oneIn(5),
 		sessions: d.oneIn(3),
@@ -138,7 +138,7 @@ func (w *width) configure(o *kvstore.Options) {
 	if w.readsOne {
 		o.Read = kvstore.One
 	}
-	if w.lazy > 0 {
-		o.Sync = kvstore.SyncEvery(w.lazy)
+	if w.async > 0 {
+		o.Sync = kvstore.SyncEvery(w.async)
 	}
 }

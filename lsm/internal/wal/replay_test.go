@@ -198,9 +198,9 @@ func TestRecycled(t *testing.T) {
 	require.NoError(t, w.Close())
 }
 
-// TestLazyTail writes groups without syncs: where a power cut leaves a later one
+// TestAsyncTail writes groups without syncs: where a power cut leaves a later one
 // and not an earlier one, the log ends before the gap.
-func TestLazyTail(t *testing.T) {
+func TestAsyncTail(t *testing.T) {
 	fs := vfs.NewMem(1)
 	require.NoError(t, fs.MkdirAll("log"))
 	var next uint64

@@ -182,8 +182,8 @@ func TestSimMoveLostDisk(t *testing.T) {
 	})
 }
 
-// TestSimMoveLazy: a power cut takes writes that an old or a new owner has acknowledged.
-func TestSimMoveLazy(t *testing.T) {
+// TestSimMoveAsync: a power cut takes writes that an old or a new owner has acknowledged.
+func TestSimMoveAsync(t *testing.T) {
 	for name, policy := range map[string]kvstore.SyncPolicy{"every minute": kvstore.SyncEvery(time.Minute), "never": kvstore.SyncNever} {
 		t.Run(name, func(t *testing.T) {
 			atEachPhase(t, func(o *kvstore.Options) { o.Sync = policy }, func(s *stage, victim int) {

@@ -22,13 +22,13 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// lazily has writes acknowledged long before they are synced.
-func lazily(o *kvstore.Options) { o.Sync = kvstore.SyncEvery(time.Minute) }
+// withAsyncSync has writes acknowledged long before they are synced.
+func withAsyncSync(o *kvstore.Options) { o.Sync = kvstore.SyncEvery(time.Minute) }
 
 // lapse has two of three owners acknowledge writes, one of which loses them with its
 // power, and then answers together with the third.
 func lapse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.RunScenario(t, seed, kvtest.Options{}, sim.CombineOptions(set, lazily), func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, sim.CombineOptions(set, withAsyncSync), func(c *kvtest.Cluster) []check.Violation {
 		const keys = 10
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -50,20 +50,20 @@ func lapse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violat
 	})
 }
 
-// TestSimLazyPowerCut: under a lazy policy an owner that lost power does not count until
+// TestSimAsyncPowerCut: under an asynchronous policy an owner that lost power does not count until
 // the others have brought it what it may have acknowledged.
-func TestSimLazyPowerCut(t *testing.T) {
+func TestSimAsyncPowerCut(t *testing.T) {
 	sim.RunFewSeeds(t, 4, func(t *testing.T, seed uint64) {
 		require.Empty(t, lapse(t, seed, nil))
 	})
 }
 
-// TestSimLazyStorm: the same while clients read and write: one node after the other loses
+// TestSimAsyncStorm: the same while clients read and write: one node after the other loses
 // power, and the next when the one before is whole again. Nothing acknowledged is lost.
-func TestSimLazyStorm(t *testing.T) {
+func TestSimAsyncStorm(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	sim.RunSeedsOfSlowTest(t, 6, func(t *testing.T, seed uint64) {
-		o := &kvtest.Options{Loss: []float64{0, 0.02}[seed%2], Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
+		o := &kvtest.Options{Loss: []float64{0, 0.02}[seed%2], Configure: func(_ int, o *kvstore.Options) { withAsyncSync(o) }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
@@ -87,13 +87,13 @@ func TestSimLazyStorm(t *testing.T) {
 	})
 }
 
-// TestSimLazyBlackout: all nodes lose power under a lazy policy. What any of them had
+// TestSimAsyncBlackout: all nodes lose power under an asynchronous policy. What any of them had
 // synced is served by all soon, and what had been deleted is not; the loss is reported.
 // While one is still away nobody pretends to know.
-func TestSimLazyBlackout(t *testing.T) {
+func TestSimAsyncBlackout(t *testing.T) {
 	var recovered, lossy atomic.Int64
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
-		lazily(o)
+		withAsyncSync(o)
 		o.Events = &kvstore.EventListener{Healed: func(i kvstore.DamageInfo) {
 			recovered.Add(1)
 			if i.Lost {
@@ -152,9 +152,9 @@ func TestSimLazyBlackout(t *testing.T) {
 	})
 }
 
-// TestSimLazyAlone: a node without others goes on at once with what it has.
-func TestSimLazyAlone(t *testing.T) {
-	o := &kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
+// TestSimAsyncAlone: a node without others goes on at once with what it has.
+func TestSimAsyncAlone(t *testing.T) {
+	o := &kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) { withAsyncSync(o) }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Ready()
 		sim.PutTestValue(c, 0, "key", 1)
@@ -168,10 +168,10 @@ func TestSimLazyAlone(t *testing.T) {
 	})
 }
 
-// TestSimLazyRestart: a node that is closed has synced all, and is whole when it starts
+// TestSimAsyncRestart: a node that is closed has synced all, and is whole when it starts
 // again. One that lost power says so once, and is whole when it was recovered and closed.
-func TestSimLazyRestart(t *testing.T) {
-	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
+func TestSimAsyncRestart(t *testing.T) {
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { withAsyncSync(o) }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -197,16 +197,16 @@ func TestSimLazyRestart(t *testing.T) {
 	})
 }
 
-// TestSimLazyKillCost: after a crash under a lazy policy, of one node or of all, the tables that lie
+// TestSimAsyncKillCost: after a crash under an asynchronous policy, of one node or of all, the tables that lie
 // behind the horizon are not compared, and what was written lately comes back.
-func TestSimLazyKillCost(t *testing.T) {
+func TestSimAsyncKillCost(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const stored, size = 2000, 2000
 	for _, victims := range [][]int{{2}, {0, 1, 2}} {
 		t.Run(fmt.Sprint(len(victims), " crash"), func(t *testing.T) {
 			var read atomic.Int64
 			o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
-				lazily(o)
+				withAsyncSync(o)
 				o.MemoryBytes = 64 << 20
 				o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
 					if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") {
@@ -247,11 +247,11 @@ func TestSimLazyKillCost(t *testing.T) {
 	}
 }
 
-// TestSimLazySnapshot: a snapshot of a running node looks like a crash. The keys that the others
+// TestSimAsyncSnapshot: a snapshot of a running node looks like a crash. The keys that the others
 // have deleted and purged since do not come back with it, though nobody remembers its stamps.
-func TestSimLazySnapshot(t *testing.T) {
+func TestSimAsyncSnapshot(t *testing.T) {
 	const keys = 30
-	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { withAsyncSync(o) }}
 	putBack := func(c *kvtest.Cluster, snapshot *vfs.Mem) int {
 		for i := range 3 {
 			c.Stop(i)
