@@ -36,8 +36,8 @@ const (
 	ExchangeVersions = 3
 	// ExchangeEnd is followed by the 8-byte ID of the session to close.
 	ExchangeEnd = 4
-	// ExchangeSums requests partition checksums without opening an anti-entropy session. See AskSums.
-	ExchangeSums = 5
+	// ExchangeChecksums requests partition checksums without opening an anti-entropy session. See AskChecksums.
+	ExchangeChecksums = 5
 )
 
 // MaxFloors is the maximum number of [FloorRun] entries in one anti-entropy message. A floor is a partition's
@@ -452,12 +452,12 @@ func DecodeExchangeMissing(b []byte) (ExchangeMissing, error) {
 	return m, nil
 }
 
-// AskSums asks an owner for checksums of its partitions, covering the writes up to the timestamp UpTo. Chunk is the
-// number of partitions per checksum. The reply has the usual header, followed by the 16-byte checksums in order.
+// AskChecksums asks an owner for checksums of its partitions, covering the writes up to the timestamp UpTo. Chunk is
+// the number of partitions per checksum. The reply has the usual header, followed by the 16-byte checksums in order.
 // The encoding is, with sizes in bytes:
 //
 //	kind 1 | to 8 | epoch 8 | stamp 8 | up to 8 | chunk 4 | partitions, a bit each
-type AskSums struct {
+type AskChecksums struct {
 	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
 	To, Epoch, Stamp uint64
 	UpTo             uint64
@@ -465,27 +465,27 @@ type AskSums struct {
 	Partitions       []byte
 }
 
-const askSumsHeaderSize = 1 + 8*4 + 4
+const askChecksumsHeaderSize = 1 + 8*4 + 4
 
 // Append encodes the message.
-func (a *AskSums) Append(dst []byte) []byte {
-	dst = append(dst, ExchangeSums)
+func (a *AskChecksums) Append(dst []byte) []byte {
+	dst = append(dst, ExchangeChecksums)
 	for _, x := range []uint64{a.To, a.Epoch, a.Stamp, a.UpTo} {
 		dst = binary.LittleEndian.AppendUint64(dst, x)
 	}
 	return append(binary.LittleEndian.AppendUint32(dst, a.Chunk), a.Partitions...)
 }
 
-// DecodeAskSums decodes the output of AskSums.Append. Partitions alias b.
-func DecodeAskSums(b []byte) (AskSums, error) {
-	if len(b) < askSumsHeaderSize || b[0] != ExchangeSums {
-		return AskSums{}, ErrMalformed
+// DecodeAskChecksums decodes the output of AskChecksums.Append. Partitions alias b.
+func DecodeAskChecksums(b []byte) (AskChecksums, error) {
+	if len(b) < askChecksumsHeaderSize || b[0] != ExchangeChecksums {
+		return AskChecksums{}, ErrMalformed
 	}
 	u := func(at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
-	a := AskSums{To: u(1), Epoch: u(9), Stamp: u(17), UpTo: u(25),
-		Chunk: binary.LittleEndian.Uint32(b[33:]), Partitions: b[askSumsHeaderSize:]}
+	a := AskChecksums{To: u(1), Epoch: u(9), Stamp: u(17), UpTo: u(25),
+		Chunk: binary.LittleEndian.Uint32(b[33:]), Partitions: b[askChecksumsHeaderSize:]}
 	if a.Chunk == 0 || a.Chunk > MaxFloors {
-		return AskSums{}, ErrMalformed
+		return AskChecksums{}, ErrMalformed
 	}
 	return a, nil
 }

@@ -542,7 +542,7 @@ func (s *search) round(at searchState) {
 			end()
 			return
 		}
-		if s.sumsEqual(&n, i, j) {
+		if s.checksumsEqual(&n, i, j) {
 			skipped := n
 			skipped.step++
 			s.add(skipped) // and it may merge all the same: after a duplicate, or with an older peer
@@ -559,7 +559,7 @@ func (s *search) round(at searchState) {
 			return
 		}
 		n.recorded[i] = max(n.recorded[i], n.horizon)
-		s.recordSums(&n, i)
+		s.recordChecksums(&n, i)
 	}
 	if n.step = (n.step + 1) % (2*searchOwners + merges + 1); n.step == 0 {
 		n.void = false

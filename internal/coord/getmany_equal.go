@@ -22,7 +22,7 @@ func (g *multiKeyRead) checksumToOffer(s *ownerBatch, now time.Time) *store.Rang
 	m.Checksum.CoverOnly(m.Records)
 	// This node reads all keys of the call in turn.
 	readTime := max(time.Duration(len(g.reads))*self.Health.ReadLatency(), s.to.RoundTrip())
-	if !g.coord.store.Sums.TakeIfQuiet(&m.Checksum, readTime) {
+	if !g.coord.store.Checksums.TakeIfQuiet(&m.Checksum, readTime) {
 		return nil
 	}
 	return &m.Checksum
@@ -36,7 +36,7 @@ func (g *multiKeyRead) recordEqualOwners() {
 			continue
 		}
 		for n, at := range s.slots {
-			if k := &g.reads[at.key]; k.own && g.coord.store.Sums.IsCurrent(s.checksum, n) {
+			if k := &g.reads[at.key]; k.own && g.coord.store.Checksums.IsCurrent(s.checksum, n) {
 				k.answered |= 1 << at.target
 			}
 		}

@@ -53,7 +53,7 @@ func (c *readCall) encodeOffer(comparing int) []byte {
 	c.checksum.Reset()
 	c.checksum.Cover(token, token)
 	readTime := max(c.targets[0].Health.ReadLatency(), c.targets[comparing-1].RoundTrip())
-	if !c.coord.store.Sums.TakeIfQuiet(&c.checksum, readTime) {
+	if !c.coord.store.Checksums.TakeIfQuiet(&c.checksum, readTime) {
 		return nil
 	}
 	c.offerBuffer = owner.AppendUnlessEqual(c.offerBuffer[:0], &c.checksum, c.op)
@@ -89,7 +89,7 @@ func (c *readCall) resolveEqualAnswersLocked(elapsed time.Duration) (mustRead ui
 // holdsFirstRecordLocked reports whether a target's answer "equal" stands for the record that the first target has read.
 func (c *readCall) holdsFirstRecordLocked(targetIndex int, elapsed time.Duration) bool {
 	if c.targets[0].Local() {
-		return c.coord.store.Sums.IsCurrent(&c.checksum, 0)
+		return c.coord.store.Checksums.IsCurrent(&c.checksum, 0)
 	}
 	sums := c.equal.checksums
 	return targetIndex < len(sums) && sums[0].Matches(sums[targetIndex], elapsed)

@@ -22,7 +22,7 @@
 //   - An exchange compares records up to a cutoff in the past, rereads each record before sending it, and merges
 //     the records that it receives (rule: exchange-at-a-cut).
 //   - A round needs all owners to have intact data and to be in the same epoch (rule: horizon).
-//   - Rounds and routine exchanges do not read partitions whose checksums are equal (rule: equal-sums).
+//   - Rounds and routine exchanges do not read partitions whose checksums are equal (rule: equal-checksums).
 //   - Recovery needs N−W+1 intact owners, which first raise their closed timestamps (rule: incomplete-owner).
 //   - All work yields to clients through store.Throttle, and no request outlasts MaxRequest.
 //

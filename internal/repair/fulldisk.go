@@ -43,7 +43,7 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 	}
 	if x.isDone() {
 		shared := v.PartitionsSharedWith(peer.uid).Without(r.store.Damage.IncompletePartitions())
-		unequal, _ := r.findMismatchedPartitions(v, peer.uid, shared, r.newestTimestampToCompare()-r.store.Sums.TimeBucketWidth(), peer.harmlessDifferences)
+		unequal, _ := r.findMismatchedPartitions(v, peer.uid, shared, r.newestTimestampToCompare()-r.store.Checksums.TimeBucketWidth(), peer.harmlessDifferences)
 		*x = missedDeletesFetchProgress{antiEntropyPass: antiEntropyPass{remaining: ExchangeChunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
 	for x.canContinueNow() && run.Since(began) < catchUpInterval {

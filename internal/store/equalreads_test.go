@@ -83,8 +83,8 @@ func TestOwnerConfirmsOnlyWhatAReadWouldFind(t *testing.T) {
 				c.owner(t, owner)
 			}
 			offer := coveringK()
-			require.True(t, coordinator.Sums.Take(offer))
-			require.Equal(t, c.confirms, owner.Sums.Confirms(coveringK(), offer.Sum))
+			require.True(t, coordinator.Checksums.Take(offer))
+			require.Equal(t, c.confirms, owner.Checksums.Confirms(coveringK(), offer.Sum))
 		})
 	}
 }
@@ -92,9 +92,9 @@ func TestOwnerConfirmsOnlyWhatAReadWouldFind(t *testing.T) {
 func TestChecksumThatOmitsRecordsIsNotOffered(t *testing.T) {
 	s := openOwner(t)
 	enter(t, s, "abc", "abc")
-	require.False(t, s.Sums.Take(coveringK()))
+	require.False(t, s.Checksums.Take(coveringK()))
 	advanceHorizon(t, s, 200)
-	require.True(t, s.Sums.Take(coveringK()))
+	require.True(t, s.Checksums.Take(coveringK()))
 }
 
 func TestNoChecksumWhileAWriteIsInFlight(t *testing.T) {
@@ -122,7 +122,7 @@ func takeDuringGroupCommit(t *testing.T) (taken bool) {
 	first, second := writeOf(300, "other"), writeOf(300, "k")
 	first.Done = func(error) {
 		s.VisitRecordIfInMemory([]byte("k"), func(c LocalRecord) { isVisible = c.Dot.Stamp == 300 })
-		taken = s.Sums.Take(coveringK())
+		taken = s.Checksums.Take(coveringK())
 	}
 	second.Done = func(error) { close(finished) }
 	require.Equal(t, Handled, s.ApplyWrite(first))
@@ -130,18 +130,18 @@ func takeDuringGroupCommit(t *testing.T) (taken bool) {
 	close(release)
 	<-finished
 	require.True(t, isVisible)
-	require.True(t, s.Sums.Take(coveringK()))
+	require.True(t, s.Checksums.Take(coveringK()))
 	return taken
 }
 
 func TestWriteOvertakesChecksum(t *testing.T) {
 	s := openOwner(t)
 	c := coveringK()
-	require.True(t, s.Sums.Take(c))
+	require.True(t, s.Checksums.Take(c))
 	require.NoError(t, s.ApplyWriteAndWait(writeOf(200, "other")))
-	require.True(t, s.Sums.IsCurrent(c, 0))
+	require.True(t, s.Checksums.IsCurrent(c, 0))
 	require.NoError(t, s.ApplyWriteAndWait(writeOf(200, "k")))
-	require.False(t, s.Sums.IsCurrent(c, 0))
+	require.False(t, s.Checksums.IsCurrent(c, 0))
 }
 
 func TestOnlyScansNoticeOtherKeysOfThePartition(t *testing.T) {
@@ -153,11 +153,11 @@ func TestOnlyScansNoticeOtherKeysOfThePartition(t *testing.T) {
 	}
 	get, scan := coveringK(), new(RangeChecksum)
 	scan.Cover(layout.Range(layout.Partition(tokenOfK)))
-	require.True(t, s.Sums.Take(get))
-	require.True(t, s.Sums.Take(scan))
+	require.True(t, s.Checksums.Take(get))
+	require.True(t, s.Checksums.Take(scan))
 	require.NoError(t, s.ApplyWriteAndWait(writeOf(200, neighbour)))
-	require.True(t, s.Sums.IsCurrent(get, 0))
-	require.False(t, s.Sums.IsCurrent(scan, 0))
+	require.True(t, s.Checksums.IsCurrent(get, 0))
+	require.False(t, s.Checksums.IsCurrent(scan, 0))
 }
 
 func TestStripesScaleWithMemory(t *testing.T) {
@@ -169,9 +169,9 @@ func TestStripesScaleWithMemory(t *testing.T) {
 
 func TestReadsDoNotTakeTheLogsMutex(t *testing.T) {
 	s := openOwner(t)
-	s.Sums.mu.Lock()
-	defer s.Sums.mu.Unlock()
+	s.Checksums.mu.Lock()
+	defer s.Checksums.mu.Unlock()
 	offer := coveringK()
-	require.True(t, s.Sums.Take(offer))
-	require.True(t, s.Sums.Confirms(coveringK(), offer.Sum))
+	require.True(t, s.Checksums.Take(offer))
+	require.True(t, s.Checksums.Confirms(coveringK(), offer.Sum))
 }

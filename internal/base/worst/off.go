@@ -19,9 +19,9 @@ const (
 	// RangePromises makes a Paxos acceptor replace its per-key promises, as early as allowed, with a single promise for
 	// all keys.
 	RangePromises = false
-	// Sums is a test switch that makes all partition checksums unknown, so that they never prove two replicas
+	// Checksums is a test switch that makes all partition checksums unknown, so that they never prove two replicas
 	// equal.
-	Sums = false
+	Checksums = false
 	// Digests makes owners answer digest reads with a digest even for small values.
 	Digests = false
 	// Latency is a test switch that varies which owners a call prefers, by marking each as slow or fast at random.

@@ -4,11 +4,11 @@ package worst
 
 // These test switches each force an optimization into its worst case, such as a cache that always misses. off.go
 // documents them.
-var Bounds, Filters, Caches, Slots, Leases, RangePromises, Sums, Digests, Latency bool
+var Bounds, Filters, Caches, Slots, Leases, RangePromises, Checksums, Digests, Latency bool
 
 var switches = map[string]*bool{
 	"Bounds": &Bounds, "Filters": &Filters, "Caches": &Caches, "Slots": &Slots,
-	"Leases": &Leases, "RangePromises": &RangePromises, "Sums": &Sums, "Digests": &Digests, "Latency": &Latency,
+	"Leases": &Leases, "RangePromises": &RangePromises, "Checksums": &Checksums, "Digests": &Digests, "Latency": &Latency,
 }
 
 // Enable turns the named switches on until restore is called. No node or LSM tree may be open during either call.

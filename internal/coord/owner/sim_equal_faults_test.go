@@ -178,12 +178,12 @@ func countEqualPairs(c *kvtest.Cluster) (pairs int) {
 		for _, n := range c.Running() {
 			own := &copyOfKey{store: probe.Store(n.DB())}
 			own.sum.Cover(ring.Token(coldKey(i)), ring.Token(coldKey(i)))
-			if !own.store.Sums.Take(&own.sum) {
+			if !own.store.Checksums.Take(&own.sum) {
 				continue
 			}
 			var err error
 			own.record, err = own.store.Read([]byte(coldKey(i)))
-			if err != nil || !own.store.Sums.IsCurrent(&own.sum, 0) {
+			if err != nil || !own.store.Checksums.IsCurrent(&own.sum, 0) {
 				continue
 			}
 			for _, other := range copies {

@@ -123,7 +123,7 @@ func (w *world) crowd(d dice) {
 }
 
 // approximations are the switches of package worst.
-var approximations = []string{"Bounds", "Filters", "Caches", "Slots", "Leases", "RangePromises", "Sums", "Digests", "Latency"}
+var approximations = []string{"Bounds", "Filters", "Caches", "Slots", "Leases", "RangePromises", "Checksums", "Digests", "Latency"}
 
 // hinders reports whether an enabled switch of package worst degrades a mechanism that only progress depends on.
 func (w *width) hinders() bool {

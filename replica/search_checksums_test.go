@@ -9,14 +9,14 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// This file adds sums to the search of search_test.go (rule: equal-sums). A sum is the set of the
-// writes that it counts. That is equal whenever the real sums are, and a merge may always take
+// This file adds checksums to the search of search_test.go (rule: equal-checksums). A sum is the set of the
+// writes that it counts. That is equal whenever the real checksums are, and a merge may always take
 // place all the same, so duplicates, coarse slots and older peers are covered.
 
-// sumRules are what may be left out of the rule. That a loss makes sums unknown is not among them:
+// sumRules are what may be left out of the rule. That a loss makes checksums unknown is not among them:
 // of three owners one recovers from both others, so the search would not miss it.
 type sumRules struct {
-	start  bool // a start makes the sums unknown, not zero
+	start  bool // a start makes the checksums unknown, not zero
 	move   bool // so does a new epoch
 	merged bool // they stay unknown until a round is recorded
 	whole  bool // they reach up to the new horizon
@@ -24,7 +24,7 @@ type sumRules struct {
 
 var allSumRules = sumRules{true, true, true, true}
 
-// A sumSearch says what a search with sums includes. One of the upsets happens, once.
+// A sumSearch says what a search with checksums includes. One of the upsets happens, once.
 type sumSearch struct{ kept, restart, move bool }
 
 type sumState struct {
@@ -35,8 +35,8 @@ type sumState struct {
 
 func (s *sumState) forget(i int) { s.counted[i], s.unknown[i] = 0, true }
 
-// sumsEqual reports whether owner i may leave out its merge of owner j.
-func (s *search) sumsEqual(n *searchState, i, j int) bool {
+// checksumsEqual reports whether owner i may leave out its merge of owner j.
+func (s *search) checksumsEqual(n *searchState, i, j int) bool {
 	window := uint8(1)<<(n.horizon+1) - 1
 	if !s.rules.sums.whole {
 		window >>= 1
@@ -45,9 +45,9 @@ func (s *search) sumsEqual(n *searchState, i, j int) bool {
 		n.sums.counted[i]&window == n.sums.counted[j]&window
 }
 
-// recordSums ends a round for the sums of owner i, and checks what its horizon claims: no owner
+// recordChecksums ends a round for the checksums of owner i, and checks what its horizon claims: no owner
 // holds a write behind it that another one lacks.
-func (s *search) recordSums(n *searchState, i int) {
+func (s *search) recordChecksums(n *searchState, i int) {
 	if !s.sums.kept {
 		return
 	}
@@ -81,7 +81,7 @@ func (s *search) upset(at searchState) {
 	}
 }
 
-// stream replaces owner i by one that has copied from all old owners, which its sums do not see.
+// stream replaces owner i by one that has copied from all old owners, which its checksums do not see.
 func (s *search) stream(n *searchState, i int) {
 	for j := range searchOwners {
 		if s.judge(n, i, n.holds[j], replica.Exchanged) == replica.Take {
@@ -94,9 +94,9 @@ func (s *search) stream(n *searchState, i int) {
 	n.sums.counted[i] = 0
 }
 
-// TestSearchSums: a round that leaves out the merge of equal sums proves its horizon all the same,
+// TestSearchChecksums: a round that leaves out the merge of equal checksums proves its horizon all the same,
 // across restarts, damage and moves, and each part of the rule is needed for that (I1, I3, I5).
-func TestSearchSums(t *testing.T) {
+func TestSearchChecksums(t *testing.T) {
 	none := func(*sumRules) {}
 	for _, tt := range []struct {
 		name                  string
@@ -114,7 +114,7 @@ func TestSearchSums(t *testing.T) {
 		{name: "a move", holds: true, writes: 2, rounds: 2, move: true, change: none},
 		{name: "a start counts from zero", writes: 2, rounds: 1, restart: true, change: func(r *sumRules) { r.start = false }},
 		{name: "a new owner counts from zero", writes: 2, rounds: 1, move: true, change: func(r *sumRules) { r.move = false }},
-		{name: "a promise makes sums known", writes: 2, rounds: 1, restart: true, change: func(r *sumRules) { r.merged = false }},
+		{name: "a promise makes checksums known", writes: 2, rounds: 1, restart: true, change: func(r *sumRules) { r.merged = false }},
 		{name: "the last slot is left out", writes: 2, rounds: 1, change: func(r *sumRules) { r.whole = false }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -38,9 +38,9 @@ func countRepairReads(o *kvstore.Options, read *atomic.Int64) {
 	})
 }
 
-// TestSimSumsReadNothing: replicas that agree prove it without reading what they have written, in a
-// new cluster and also after a restart. Without sums they read it many times.
-func TestSimSumsReadNothing(t *testing.T) {
+// TestSimChecksumsReadNothing: replicas that agree prove it without reading what they have written, in a
+// new cluster and also after a restart. Without checksums they read it many times.
+func TestSimChecksumsReadNothing(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const keys, valueBytes, seconds = 20, 1000, 65
 	// reread is the ratio of the bytes that a node reads for that to those that were put.
@@ -83,14 +83,14 @@ func TestSimSumsReadNothing(t *testing.T) {
 	}
 	require.Zero(t, reread(t))
 	t.Run("the rule is needed", func(t *testing.T) {
-		sim.DisableRule(t, defences.Sums)
+		sim.DisableRule(t, defences.EqualChecksums)
 		require.Greater(t, reread(t), 4.0)
 	})
 }
 
-// TestSimSumsOfTwo: while the third owner is away, no round makes sums known or equal again. The other two
+// TestSimChecksumsOfTwo: while the third owner is away, no round makes checksums known or equal again. The other two
 // stop reading all the same once they have found their records equal, and still notice the next write that one misses.
-func TestSimSumsOfTwo(t *testing.T) {
+func TestSimChecksumsOfTwo(t *testing.T) {
 	var read atomic.Int64
 	sim.Run(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { countRepairReads(o, &read) }}, func(c *kvtest.Cluster) {
 		c.Ready()
@@ -120,9 +120,9 @@ func TestSimSumsOfTwo(t *testing.T) {
 	})
 }
 
-// TestSimSumsOfAllWrites: owners sum causal and strong writes, deletes and overwrites alike, so that their
+// TestSimChecksumsOfAllWrites: owners sum causal and strong writes, deletes and overwrites alike, so that their
 // rounds merge nothing.
-func TestSimSumsOfAllWrites(t *testing.T) {
+func TestSimChecksumsOfAllWrites(t *testing.T) {
 	sim.DisableRule(t, defences.Exchange) // so that all exchanges are of merges
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) {
 		if i%2 == 1 {
@@ -149,9 +149,9 @@ func TestSimSumsOfAllWrites(t *testing.T) {
 	})
 }
 
-// TestSimSumsUnknown: an owner misses deletes, and then all sums are emptied. The next round must not
+// TestSimChecksumsUnknown: an owner misses deletes, and then all checksums are emptied. The next round must not
 // take them for equal, or the others would purge the deletes.
-func TestSimSumsUnknown(t *testing.T) {
+func TestSimChecksumsUnknown(t *testing.T) {
 	sim.DisableRule(t, defences.Hints)
 	sim.DisableRule(t, defences.Exchange)
 	for name, upset := range map[string]func(c *kvtest.Cluster){
@@ -188,7 +188,7 @@ func TestSimSumsUnknown(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) {
 			require.Zero(t, stale(t))
-			sim.DisableRule(t, defences.UnknownSums)
+			sim.DisableRule(t, defences.UnknownChecksums)
 			require.Positive(t, stale(t), "the rule is not needed")
 		})
 	}
@@ -216,8 +216,8 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 	}
 	effort.SkipInQuickRun(t)
 	keepsUp(t)
-	t.Run("without sums", func(t *testing.T) {
-		sim.DisableRule(t, defences.Sums)
+	t.Run("without checksums", func(t *testing.T) {
+		sim.DisableRule(t, defences.EqualChecksums)
 		keepsUp(t)
 	})
 }
@@ -227,7 +227,7 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 func TestSimBackgroundBytes(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const seconds = 60
-	// rate is what all exchanges, and questions for sums, send in a second.
+	// rate is what all exchanges, and questions for checksums, send in a second.
 	rate := func(t *testing.T) (bytes uint64) {
 		sim.Run(t, 1, &kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
 			o.Partitions, o.Zone = 4096, fmt.Sprint("zone", i%3)
@@ -247,8 +247,8 @@ func TestSimBackgroundBytes(t *testing.T) {
 		return bytes
 	}
 	require.Less(t, rate(t), uint64(3000))
-	t.Run("merges without sums", func(t *testing.T) {
-		sim.DisableRule(t, defences.Sums)
+	t.Run("merges without checksums", func(t *testing.T) {
+		sim.DisableRule(t, defences.EqualChecksums)
 		sim.DisableRule(t, defences.Exchange)
 		require.Less(t, rate(t), uint64(5000))
 	})
