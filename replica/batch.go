@@ -43,9 +43,9 @@ type Batch struct {
 	To, Epoch, Stamp uint64
 	// Exchanged is set if the records come from anti-entropy, and clear if they are replayed hints.
 	Exchanged bool
-	// Counted is set for sloppy-quorum hints. Each such hint counted towards a write quorum in place of an owner
+	// Sloppy is set for sloppy-quorum hints. Each such hint counted towards a write quorum in place of an owner
 	// that was down.
-	Counted bool
+	Sloppy bool
 	// Session is the ID of the anti-entropy session in which the receiver requested the records.
 	Session uint64
 	Records []KeyRecord
@@ -54,7 +54,7 @@ type Batch struct {
 const (
 	batchHeaderSize = 8 + 8 + 8 + 8 + 1 + 2
 	flagExchanged   = 1 << 0
-	flagCounted     = 1 << 1
+	flagSloppyBatch = 1 << 1
 )
 
 // Append encodes the batch.
@@ -67,8 +67,8 @@ func (b *Batch) Append(dst []byte) []byte {
 	if b.Exchanged {
 		flags |= flagExchanged
 	}
-	if b.Counted {
-		flags |= flagCounted
+	if b.Sloppy {
+		flags |= flagSloppyBatch
 	}
 	dst = append(dst, flags)
 	dst = binary.LittleEndian.AppendUint16(dst, uint16(len(b.Records)))
@@ -87,7 +87,7 @@ func appendKeyRecord(dst []byte, r *KeyRecord) []byte {
 
 // DecodeBatch decodes a batch. Keys and values alias b.
 func DecodeBatch(b []byte) (Batch, error) {
-	if len(b) < batchHeaderSize || b[32]&^(flagExchanged|flagCounted) != 0 {
+	if len(b) < batchHeaderSize || b[32]&^(flagExchanged|flagSloppyBatch) != 0 {
 		return Batch{}, ErrMalformed
 	}
 	d := Batch{
@@ -96,7 +96,7 @@ func DecodeBatch(b []byte) (Batch, error) {
 		Stamp:     binary.LittleEndian.Uint64(b[16:]),
 		Session:   binary.LittleEndian.Uint64(b[24:]),
 		Exchanged: b[32]&flagExchanged != 0,
-		Counted:   b[32]&flagCounted != 0,
+		Sloppy:    b[32]&flagSloppyBatch != 0,
 	}
 	n := int(binary.LittleEndian.Uint16(b[33:]))
 	if n == 0 || n > BatchRecords {
@@ -268,7 +268,7 @@ func DecodeSharedBatch(b []byte) (batchToForward SharedBatch, err error) {
 		b = b[end:]
 	}
 	batchToForward.Batch, err = DecodeBatch(b)
-	if batchToForward.Exchanged || batchToForward.Counted {
+	if batchToForward.Exchanged || batchToForward.Sloppy {
 		return SharedBatch{}, ErrMalformed
 	}
 	return batchToForward, err

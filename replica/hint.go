@@ -15,8 +15,8 @@ type Hint struct {
 	Target uint64
 	// Epoch is the epoch in which the write was acknowledged.
 	Epoch uint64
-	// Counted is set if the hint counted as the missing owner's acknowledgement in a sloppy quorum.
-	Counted bool
+	// Sloppy is set if the hint counted as the missing owner's acknowledgement in a sloppy quorum.
+	Sloppy bool
 	KeyRecord
 }
 
@@ -43,14 +43,14 @@ func (h *Hint) StoreKey() []byte {
 
 // StoreValue returns the encoded hint that is stored under StoreKey. The encoding is, with sizes in bytes:
 //
-//	epoch 8 | counted 1 | flags 1 | stamp 8 | actor 8 | deadline 8 | value (the rest)
+//	epoch 8 | sloppy 1 | flags 1 | stamp 8 | actor 8 | deadline 8 | value (the rest)
 func (h *Hint) StoreValue() []byte {
 	b := binary.LittleEndian.AppendUint64(make([]byte, 0, hintHeaderSize+recordHeaderSize+len(h.Value)), h.Epoch)
-	counted := byte(0)
-	if h.Counted {
-		counted = 1
+	sloppy := byte(0)
+	if h.Sloppy {
+		sloppy = 1
 	}
-	return append(appendRecordHeader(append(b, counted), h.Record), h.Value...)
+	return append(appendRecordHeader(append(b, sloppy), h.Record), h.Value...)
 }
 
 // DecodeHint decodes the results of StoreKey and StoreValue. The hint aliases both arguments.
@@ -59,7 +59,7 @@ func DecodeHint(key, value []byte) (Hint, error) {
 	if !ok || len(rest) == 0 || len(value) < hintHeaderSize || value[8] > 1 {
 		return Hint{}, ErrMalformed
 	}
-	h := Hint{Target: target, Epoch: binary.LittleEndian.Uint64(value), Counted: value[8] == 1}
+	h := Hint{Target: target, Epoch: binary.LittleEndian.Uint64(value), Sloppy: value[8] == 1}
 	h.Key = rest
 	var err error
 	if h.Record, err = decodeRecord(value[hintHeaderSize:]); err == nil && !h.Found() {
@@ -105,21 +105,21 @@ func cutPrefixAndTargetUID(key []byte, prefix string) (target uint64, rest []byt
 // A HintRequest asks a fallback node to store one write as a hint for each of Targets. The encoding is, with sizes
 // in bytes:
 //
-//	target count 1, plus 128 if Counted is set | target 8 … | write request
+//	target count 1, plus 128 if Sloppy is set | target 8 … | write request
 type HintRequest struct {
 	Targets []uint64
-	// Counted is set for a sloppy-quorum write, in which each stored hint counts as one owner's acknowledgement.
-	Counted bool
+	// Sloppy is set for a sloppy-quorum write, in which each stored hint counts as one owner's acknowledgement.
+	Sloppy bool
 	Request
 }
 
-const flagCountedHint = 128
+const flagSloppyHint = 128
 
 // AppendHead encodes the request up to the value, which the caller sends after it.
 func (q *HintRequest) AppendHead(dst []byte) []byte {
 	head := byte(len(q.Targets))
-	if q.Counted {
-		head |= flagCountedHint
+	if q.Sloppy {
+		head |= flagSloppyHint
 	}
 	dst = append(dst, head)
 	for _, t := range q.Targets {
@@ -133,8 +133,8 @@ func DecodeHintRequest(b []byte) (HintRequest, error) {
 	if len(b) == 0 {
 		return HintRequest{}, ErrMalformed
 	}
-	q := HintRequest{Counted: b[0]&flagCountedHint != 0}
-	n := int(b[0] &^ flagCountedHint)
+	q := HintRequest{Sloppy: b[0]&flagSloppyHint != 0}
+	n := int(b[0] &^ flagSloppyHint)
 	if n == 0 || n > MaxOwners || len(b) < 1+8*n {
 		return HintRequest{}, ErrMalformed
 	}

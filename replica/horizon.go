@@ -63,16 +63,16 @@ type Source uint8
 
 const (
 	// Fresh means that the record is a write on its way from its coordinator. It arrives either directly or through
-	// ordinary hinted handoff. For hints that were part of a sloppy quorum, see Counted.
+	// ordinary hinted handoff. For hints that were part of a sloppy quorum, see SloppyHint.
 	Fresh Source = iota
 	// ReadRepair means that the record comes from a read that repairs the replica.
 	ReadRepair
 	// Exchanged means that the record was just copied from another owner's current data, as in anti-entropy or
 	// rebalancing.
 	Exchanged
-	// Counted means that the record is a hint that counted towards a sloppy quorum. The client's acknowledged write
+	// SloppyHint means that the record is a hint that counted towards a sloppy quorum. The client's acknowledged write
 	// depends on it, so it is never refused for arriving late. Tombstone GC waits for such hints.
-	Counted
+	SloppyHint
 )
 
 // A Judgement is an owner's decision about an incoming record.
@@ -102,7 +102,7 @@ func (h Horizon) Judge(from Source, oldestWrite, newestWrite vclock.Dot, purgeab
 		return Refuse
 	case purgeable && newestWrite.Stamp <= h.Recorded:
 		return Ignore
-	case from == Counted && oldestWrite.Stamp > h.Recorded:
+	case from == SloppyHint && oldestWrite.Stamp > h.Recorded:
 		return Take
 	case from == Exchanged || oldestWrite.Stamp > h.Promised:
 		return Take

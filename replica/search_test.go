@@ -78,8 +78,8 @@ type searchState struct {
 	low              uint8               // the lowest horizon of those that it has fetched from
 
 	// Hints that count, at a fourth node.
-	hints, counted [searchWrites + 1]uint8 // by write: owners
-	hintFloor      uint8
+	hints, sloppy [searchWrites + 1]uint8 // by write: owners
+	hintFloor     uint8
 
 	sums sumState
 }
@@ -167,7 +167,7 @@ func (n *searchState) lacking(i int) bool { return n.recovering && int(n.hurt) =
 
 // acknowledge notes that write w is at owner i, or in a hint that counts.
 func (n *searchState) acknowledge(w uint8) {
-	if bits.OnesCount8(n.acks[w]|n.counted[w]) >= searchQuorum {
+	if bits.OnesCount8(n.acks[w]|n.sloppy[w]) >= searchQuorum {
 		n.least = max(n.least, w)
 	}
 }
@@ -183,7 +183,7 @@ func (s *search) add(n searchState) {
 		}
 		if w <= n.least {
 			n.acks[w] = 0
-			n.counted[w] &= n.pending[w]
+			n.sloppy[w] &= n.pending[w]
 		}
 	}
 	if n.step == 0 {
@@ -261,7 +261,7 @@ func (s *search) follow(at searchState) {
 func (s *search) hint(at searchState, i int, w uint8) {
 	if n := at; s.hintable(&n, i, w) {
 		n.hints[w] |= 1 << i
-		n.counted[w] |= 1 << i
+		n.sloppy[w] |= 1 << i
 		n.acknowledge(w)
 		s.add(n)
 	}
@@ -273,12 +273,12 @@ func (s *search) hint(at searchState, i int, w uint8) {
 
 // hintable reports whether the fourth node may keep write w for owner i.
 func (s *search) hintable(n *searchState, i int, w uint8) bool {
-	return s.hints && n.pending[w]>>i&1 == 1 && n.counted[w]>>i&1 == 0 && (w > n.hintFloor || !s.rules.floor)
+	return s.hints && n.pending[w]>>i&1 == 1 && n.sloppy[w]>>i&1 == 0 && (w > n.hintFloor || !s.rules.floor)
 }
 
 func (s *search) handOver(n *searchState, i int, w uint8) {
 	n.hints[w] &^= 1 << i
-	if s.judge(n, i, w, replica.Counted) == replica.Take {
+	if s.judge(n, i, w, replica.SloppyHint) == replica.Take {
 		s.join(n, i, w)
 	}
 }
@@ -376,7 +376,7 @@ func (s *search) settle(n searchState) {
 	for i := range searchOwners {
 		for j := range i {
 			if s.hints || s.rules.incomplete && (at.lacking(i) || at.lacking(j)) {
-				continue // a counted hint is not where reads look
+				continue // a sloppy-quorum hint is not where reads look
 			}
 			if _, _, right := s.ask(&at, i, j); !right {
 				return

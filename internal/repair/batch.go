@@ -48,8 +48,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		job = s.throttleCategory()
 	} else {
 		r.lastHint.Store(began.UnixNano())
-		if b.Counted {
-			w.Source = replica.Counted
+		if b.Sloppy {
+			w.Source = replica.SloppyHint
 		}
 		// Reject hints that cannot be synced before the deadline. If they were accepted, the sender would time out
 		// and send them again, and the duplicate writes would keep a slow WAL from catching up.

@@ -167,7 +167,7 @@ func TestRestorePurged(t *testing.T) {
 	})
 }
 
-// TestRestoreHintsAndParts: a write that is only a counted hint is restored. Partitions
+// TestRestoreHintsAndParts: a write that is only a sloppy-quorum hint is restored. Partitions
 // without an owner need AllowPartial; a copy from before a join does not stand in for one.
 func TestRestoreHintsAndParts(t *testing.T) {
 	o := &kvtest.Options{Stopped: true, Configure: func(_ int, o *kvstore.Options) { o.N, o.SloppyQuorum = 2, true }}

@@ -3,7 +3,7 @@
 //
 // Hints are stored in the outbox, a node-local part of the store, with at most one hint per owner and key. If there
 // is no space or time for a hint, a dirty mark is stored instead, which tells the owner to run anti-entropy on the
-// partition. A sloppy-quorum hint (replica.Hint.Counted) counts towards a write's quorum in place of an owner, as
+// partition. A sloppy-quorum hint (replica.Hint.Sloppy) counts towards a write's quorum in place of an owner, as
 // in Dynamo. Each node has a closed timestamp, at or below which it accepts no more sloppy-quorum hints.
 //
 //	accepting a hint; the main loop         hints.go

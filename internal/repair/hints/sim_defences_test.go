@@ -23,8 +23,8 @@ func TestSimDefences(t *testing.T) {
 		{Name: "hints are forgotten over a restart", Find: missed, Off: defences.HintLoad, Backups: hintsAlone, Rule: "K5", Seed: 5},
 		{Name: "what came meanwhile counts as delivered", Find: hintRace, Off: defences.HintStamps, Backups: hintsAlone, Rule: "K5", Seed: 3},
 		{Name: "hints that failed count as delivered", Find: hintLoss, Off: defences.HintAck, Backups: hintsAlone, Rule: "K5", Seed: 2},
-		{Name: "counted hints without room", Find: sloppyApart, Off: defences.CountedRoom, Set: func(o *kvstore.Options) { o.HintBytes = 600 }, Rule: "K1", Seed: 1},
-		{Name: "rounds do not heed counted hints", Find: sloppyApart, Off: defences.ClosedHints, Rule: "K1", Seed: 1},
+		{Name: "sloppy-quorum hints without room", Find: sloppyApart, Off: defences.SloppyHintSpace, Set: func(o *kvstore.Options) { o.HintBytes = 600 }, Rule: "K1", Seed: 1},
+		{Name: "rounds do not heed sloppy-quorum hints", Find: sloppyApart, Off: defences.ClosedHints, Rule: "K1", Seed: 1},
 	})
 }
 

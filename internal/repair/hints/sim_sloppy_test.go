@@ -82,7 +82,7 @@ func TestSimSloppy(t *testing.T) {
 	}
 }
 
-// TestSimSloppyHolder: the only other copy of an acknowledged write is a counted hint,
+// TestSimSloppyHolder: the only other copy of an acknowledged write is a sloppy-quorum hint,
 // and the node that keeps it loses power at any time after that.
 func TestSimSloppyHolder(t *testing.T) {
 	sim.RunFewSeeds(t, 20, func(t *testing.T, seed uint64) {
@@ -227,8 +227,9 @@ func sloppyApart(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 	})
 }
 
-// TestSimMisdirectedCountedHint: a counted hint stays when its target says that it is no owner. It may be the only copy.
-func TestSimMisdirectedCountedHint(t *testing.T) {
+// TestSimMisdirectedSloppyHint: a sloppy-quorum hint stays when its target says that it is no owner. It may be the only
+// copy.
+func TestSimMisdirectedSloppyHint(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: allowSloppy}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()

@@ -200,7 +200,7 @@ func TestSimLostDiskFound(t *testing.T) {
 	})
 }
 
-// TestSimLostDiskHints: what was kept for the node that lost its disk, counted hints too,
+// TestSimLostDiskHints: what was kept for the node that lost its disk, sloppy-quorum hints too,
 // reaches the one that took its place.
 func TestSimLostDiskHints(t *testing.T) {
 	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {

@@ -23,7 +23,7 @@ import (
 
 // TestSimHintsFollow: hints are kept for an owner that is then replaced, alive or dead, and get
 // through before the move, before or after its copies, or after its end. All owners get every write,
-// no hint is left, and horizons rise again. Counted hints are the only copies of their writes.
+// no hint is left, and horizons rise again. Sloppy hints are the only copies of their writes.
 func TestSimHintsFollow(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	o := kvtest.Options{Nodes: 4, Spares: 1, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.SloppyQuorum = i == 3, true }}
@@ -221,7 +221,7 @@ func TestSimReadsBehindDrop(t *testing.T) {
 	})
 }
 
-// TestSimHolderBecomesOwner: the holder of a counted hint gains its key, and at first refuses the write, whose
+// TestSimHolderBecomesOwner: the holder of a sloppy-quorum hint gains its key, and at first refuses the write, whose
 // stamp is ahead of its clock. It keeps the hint until it can store it.
 func TestSimHolderBecomesOwner(t *testing.T) {
 	o := kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.SloppyQuorum = i == 3, true }}

@@ -91,7 +91,7 @@ func changingCluster(t *testing.T, seed uint64, done map[string]int) (found []ch
 		for _, n := range c.Running() {
 			m := n.DB().Metrics()
 			done["rounds"] += int(m.Rounds)
-			done["counted hints"] += int(m.HintsCounted)
+			done["sloppy-quorum hints"] += int(m.HintsCounted)
 		}
 		done["epochs"] += len(epochs.all)
 		done["lost disks"] += int(c.Faults()["lost disk"])
