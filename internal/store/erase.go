@@ -58,7 +58,7 @@ func (h *GCHorizons) CountPartitionsAwaitingGC(stamp uint64) (awaitHorizon, awai
 		return 0, 0 // Tombstone GC does not run on an empty single node, and there is nothing to purge.
 	}
 	incomplete := s.Damage.IncompletePartitions()
-	pin := s.Hold.PinnedPosition()
+	pin := s.Pin.PinnedPosition()
 	for p := range place.Owned.All() {
 		switch {
 		case incomplete.Has(p) || h.currentTable().purgeable[p].Load() < stamp:

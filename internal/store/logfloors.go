@@ -116,7 +116,7 @@ func (l *UnarchivedTimestampBounds) Save(bound UnarchivedTimestampBound, epochAn
 	if s.Damage.NeedsRecovery() || s.EpochAndLossCount(epochAndLossesAtStart.Epoch) != epochAndLossesAtStart {
 		return nil
 	}
-	pin := s.Hold.PinnedPosition()
+	pin := s.Pin.PinnedPosition()
 	hasGap := pin != nil && pin.Stream != bound.Stream
 	l.saved = slices.DeleteFunc(l.saved, func(f UnarchivedTimestampBound) bool { return !hasGap || f.Stream == bound.Stream })
 	if len(l.saved) == maxLogFloors {

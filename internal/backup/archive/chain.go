@@ -155,7 +155,7 @@ func (c *partitionSetCoverage) nodeRestorableSince(ch *logSegmentChain, t *owner
 // Times within a gap still cannot be restored from this node's uploads:
 //
 //  1. A's archived log reaches time 20. A logs a write at 25, overwrites it at 28, and crashes.
-//  2. At 40 A uploads an incremental backup that includes its changes since 20 (rule: archive-hold).
+//  2. At 40 A uploads an incremental backup that includes its changes since 20 (rule: archive-pin).
 //  3. The backup has the second write and not the first, and does not record when either was logged.
 //
 // TestAPatchBridgesAGapFromItsEndOn reproduces this.

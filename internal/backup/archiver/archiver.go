@@ -97,7 +97,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) 
 		archiver:    a,
 		busy:        run.NewSemaphore(1),
 		wake:        run.NewSignal(),
-		previousRun: st.Hold.LoadFromDisk(),
+		previousRun: st.Pin.LoadFromDisk(),
 		free:        new(logBatch),
 	}
 	a.maintenance = maintenanceWorker{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
@@ -162,10 +162,10 @@ func (a *Archiver) releaseTombstonesOnLowDisk() {
 	const every = 10 * time.Second
 	var before *store.ArchivePosition
 	for a.life.SleepUnlessStopped(every + a.store.Self.TimerJitter()) {
-		held := a.store.Hold.PinnedPosition()
+		held := a.store.Pin.PinnedPosition()
 		stuck := held != nil && held == before && (a.lastErrorOfStage(stageSend) != nil || held.Stream != a.lastLogSegment().Stream)
 		if stuck && a.DiskIsShort() {
-			err := a.store.Hold.Release()
+			err := a.store.Pin.Release()
 			a.life.Logger.Warn("kvstore: disk space is low while the archive is behind; "+
 				"deleted keys are purged, and the archive will need new bases", "err", err)
 		}

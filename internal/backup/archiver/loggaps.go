@@ -17,7 +17,7 @@ import (
 
 // A crash or an overflow of the upload buffer leaves a gap in the node's archived log. An incremental backup fills
 // the gap from the node's disk. That backup must include deletes, so the store retains all tombstones written after
-// the retention pin, the point up to which its writes are archived (rule: archive-hold).
+// the retention pin, the point up to which its writes are archived (rule: archive-pin).
 //
 // The archive itself shows which gaps are still open (archive.LogGap). The node also tracks the range of timestamps
 // that the missing records can have, so that the backup can skip all other records (rule: archive-gap).
@@ -84,7 +84,7 @@ func (a *Archiver) recordBufferOverflow(ended store.ArchivedSegment, next *logBa
 		ceiling:    next.gap.ceiling,
 		generation: a.store.EpochAndLossCount(0),
 	}
-	pin := a.store.Hold.PinnedPosition()
+	pin := a.store.Pin.PinnedPosition()
 	isRecovering := a.store.Damage.NeedsRecovery()
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -201,7 +201,7 @@ func (a *Archiver) awaitNextLogSegment() *archive.Upload {
 // backup.
 func (a *Archiver) hasUnfilledLogGap() bool {
 	last := a.lastLogSegment()
-	pin := a.store.Hold.PinnedPosition()
+	pin := a.store.Pin.PinnedPosition()
 	if pin == nil {
 		return false
 	}

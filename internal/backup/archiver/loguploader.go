@@ -114,7 +114,7 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	var pinPoint *store.ArchivePosition
 	if when == flushAtClose || up.shouldAdvanceRetentionPin() {
-		pinPoint = up.archiver.store.Hold.CaptureArchivePosition()
+		pinPoint = up.archiver.store.Pin.CaptureArchivePosition()
 		up.pinSampledAt = run.Now()
 	}
 	if when == flushIfDue && !up.isUploadDue() {
@@ -141,7 +141,7 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 // It is also the case as soon as partitions change owners. Until the pin has passed that change, the node could not
 // fill a gap in the archived log for the partitions that it has gained.
 func (up *logUploader) shouldAdvanceRetentionPin() bool {
-	pin := up.archiver.store.Hold.PinnedPosition()
+	pin := up.archiver.store.Pin.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()
 	return isOutdated || run.Since(up.pinSampledAt) >= pinInterval
 }
@@ -281,7 +281,7 @@ func (up *logUploader) uploadTopologyChanges(ctx context.Context, b *logBatch) e
 // may purge their tombstones. While the archived log has an unfilled gap, it does nothing, because the
 // backup that fills the gap needs the tombstones.
 func (up *logUploader) releaseArchivedTombstones(to *store.ArchivePosition) {
-	old := up.archiver.store.Hold.PinnedPosition()
+	old := up.archiver.store.Pin.PinnedPosition()
 	switch {
 	case to == nil:
 		return
@@ -293,5 +293,5 @@ func (up *logUploader) releaseArchivedTombstones(to *store.ArchivePosition) {
 	}
 	up.stream.Epoch = to.Epoch
 	to.ArchivedSegment = up.stream
-	up.archiver.store.Hold.AdvanceTo(to)
+	up.archiver.store.Pin.AdvanceTo(to)
 }

@@ -67,7 +67,7 @@ func TestDeletesOutliveAnOutageAndACrash(t *testing.T) {
 		w.ErrorIs(err, kvstore.ErrDataLoss)
 		w.ErrorContains(err, "the nearest times that work are")
 		w.purge()
-		w.Positive(w.db().Metrics().Engine.Purged, "the hold has moved on")
+		w.Positive(w.db().Metrics().Engine.Purged, "the pin has moved on")
 	})
 }
 
@@ -90,7 +90,7 @@ func TestWritesNeverWaitForTheBucket(t *testing.T) {
 	}
 }
 
-func TestNewBasesMakeUpForAReleasedHold(t *testing.T) {
+func TestNewBasesMakeUpForAReleasedPin(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.found(0)
 		w.put("k", 10, 10)
@@ -101,7 +101,7 @@ func TestNewBasesMakeUpForAReleasedHold(t *testing.T) {
 		w.purge()
 		w.Zero(w.db().Metrics().Engine.Purged)
 		w.Node(0).Disk().SetCapacity(1)
-		w.await("release", time.Minute, func() bool { return probe.Store(w.db()).Hold.PinnedPosition() == nil })
+		w.await("release", time.Minute, func() bool { return probe.Store(w.db()).Pin.PinnedPosition() == nil })
 		w.Node(0).Disk().SetCapacity(1 << 30)
 		w.purge()
 		w.Positive(w.db().Metrics().Engine.Purged)
