@@ -7,15 +7,15 @@ import (
 )
 
 // A Horizon holds the two timestamps that control tombstone garbage collection for one partition on one owner:
-//   - Promised is the closed timestamp. The owner accepts no new write at or below it.
+//   - Closed is the closed timestamp. The owner accepts no new write at or below it.
 //   - Recorded is the tombstone GC horizon. All owners hold every write at or below it, so tombstones that old may
 //     be purged.
 //
 // Both are made durable before they take effect. They only rise, except that data loss or a new owner resets
 // Recorded.
 //
-// Invariant: Recorded <= Promised.
-type Horizon struct{ Promised, Recorded uint64 }
+// Invariant: Recorded <= Closed.
+type Horizon struct{ Closed, Recorded uint64 }
 
 // Forgotten detects deletes that this owner has missed and whose tombstones are already purged. It compares the
 // local record of a key with remote, another owner's record. If local still has deleted values, Forgotten returns a
@@ -96,7 +96,7 @@ const (
 // remove the record (see [Record.Gone]).
 func (h Horizon) Judge(from Source, oldestWrite, newestWrite vclock.Dot, purgeable bool) Judgement {
 	switch {
-	case from == Fresh && newestWrite.Stamp <= h.Promised:
+	case from == Fresh && newestWrite.Stamp <= h.Closed:
 		// The write arrived too late to be stored. Refuse it even if it is a tombstone that GC would purge anyway.
 		// Otherwise the owner would acknowledge a delete that it never applied.
 		return Refuse
@@ -104,7 +104,7 @@ func (h Horizon) Judge(from Source, oldestWrite, newestWrite vclock.Dot, purgeab
 		return Ignore
 	case from == SloppyHint && oldestWrite.Stamp > h.Recorded:
 		return Take
-	case from == Exchanged || oldestWrite.Stamp > h.Promised:
+	case from == Exchanged || oldestWrite.Stamp > h.Closed:
 		return Take
 	}
 	return Reread
@@ -135,5 +135,5 @@ func (e *Ended) Has(actorsLastDot vclock.Dot) (willNeverWriteAgain bool) {
 // Compacting is allowed only until the next round of tombstone GC begins, so that the round copies the result to
 // all owners. Otherwise another owner could miss the result and add the same counts a second time.
 func (e *Ended) Open(h Horizon) (mayCompactCounters bool) {
-	return h.Recorded == e.Horizon && h.Promised == e.Horizon
+	return h.Recorded == e.Horizon && h.Closed == e.Horizon
 }

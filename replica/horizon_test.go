@@ -12,7 +12,7 @@ import (
 
 func TestJudge(t *testing.T) {
 	dot := func(stamp uint64) vclock.Dot { return vclock.Dot{Stamp: stamp, Actor: 1} }
-	h := replica.Horizon{Promised: 20, Recorded: 10}
+	h := replica.Horizon{Closed: 20, Recorded: 10}
 	for _, tt := range []struct {
 		from   replica.Source
 		lo, hi uint64

@@ -123,7 +123,7 @@ const (
 // An ExplainReply holds one member's diagnostics for a key. It does not include the record. The encoding is, with
 // sizes in bytes:
 //
-//	reply head | Owner 1 | Horizon.Promised 8 | Horizon.Recorded 8 | (UID 8 | flags 1)*
+//	reply head | Owner 1 | Horizon.Closed 8 | Horizon.Recorded 8 | (UID 8 | flags 1)*
 //
 // Each UID with its flags is one element of Missed.
 type ExplainReply struct {
@@ -161,7 +161,7 @@ func (p *ExplainReply) Append(dst []byte) []byte {
 	if p.Owner {
 		owner = 1
 	}
-	dst = binary.LittleEndian.AppendUint64(append(dst, owner), p.Promised)
+	dst = binary.LittleEndian.AppendUint64(append(dst, owner), p.Closed)
 	dst = binary.LittleEndian.AppendUint64(dst, p.Recorded)
 	for _, m := range p.Missed {
 		flags := byte(0)
@@ -187,7 +187,7 @@ func DecodeExplainReply(b []byte) (ExplainReply, error) {
 		return ExplainReply{}, ErrMalformed
 	}
 	p.Owner = rest[0] == 1
-	p.Promised = binary.LittleEndian.Uint64(rest[1:])
+	p.Closed = binary.LittleEndian.Uint64(rest[1:])
 	p.Recorded = binary.LittleEndian.Uint64(rest[9:])
 	for rest = rest[17:]; len(rest) > 0; rest = rest[9:] {
 		if rest[8]&^(missedHint|missedMark) != 0 {

@@ -18,19 +18,19 @@ const (
 // A StreamRequest requests one page of data during rebalancing or a rebuild. It selects the records with tokens from Lo
 // to Hi, which must lie in one partition. The encoding is, with sizes in bytes:
 //
-//	to 8 | epoch 8 | stamp 8 | lo 8 | hi 8 | above 8 | promise 8 | bytes 8 | largest 8 | (token 8 | sum 8)*
+//	to 8 | epoch 8 | stamp 8 | lo 8 | hi 8 | above 8 | close up to 8 | bytes 8 | largest 8 | (token 8 | sum 8)*
 type StreamRequest struct {
 	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
 	To, Epoch, Stamp uint64
 	Lo, Hi           uint64
 	// Above restricts the reply to records with a timestamp above this value.
 	Above uint64
-	// Promise, if not 0, asks the owner to reject future writes with timestamps up to this value.
+	// CloseUpTo, if not 0, asks the owner to reject future writes with timestamps up to this value.
 	//
 	// A node sets it while recovering lost data. A write that the node acknowledged before the loss may not have
 	// reached this owner yet. If the owner accepted that write after sending the page, the node would not recover
 	// it.
-	Promise uint64
+	CloseUpTo uint64
 	// Bytes is the requested page size.
 	Bytes uint64
 	// Largest is the size of the largest record that the requester accepts, or 0 for no limit. It may exceed the
@@ -68,7 +68,7 @@ const (
 
 // Append encodes the message.
 func (q *StreamRequest) Append(dst []byte) []byte {
-	dst = append(appendUint64s(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.Promise, q.Bytes, q.Largest), q.Have...)
+	dst = append(appendUint64s(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.CloseUpTo, q.Bytes, q.Largest), q.Have...)
 	if q.WantsLimits {
 		dst = appendUint64s(dst, blocksToken, limitsFormat)
 	}
@@ -84,16 +84,16 @@ func DecodeStreamRequest(encodedPageRequest []byte) (StreamRequest, error) {
 		return StreamRequest{}, ErrMalformed
 	}
 	q := StreamRequest{
-		To:      uint64At(encodedPageRequest, 0),
-		Epoch:   uint64At(encodedPageRequest, 1),
-		Stamp:   uint64At(encodedPageRequest, 2),
-		Lo:      uint64At(encodedPageRequest, 3),
-		Hi:      uint64At(encodedPageRequest, 4),
-		Above:   uint64At(encodedPageRequest, 5),
-		Promise: uint64At(encodedPageRequest, 6),
-		Bytes:   uint64At(encodedPageRequest, 7),
-		Largest: uint64At(encodedPageRequest, 8),
-		Have:    encodedPageRequest[streamRequestHeaderSize:],
+		To:        uint64At(encodedPageRequest, 0),
+		Epoch:     uint64At(encodedPageRequest, 1),
+		Stamp:     uint64At(encodedPageRequest, 2),
+		Lo:        uint64At(encodedPageRequest, 3),
+		Hi:        uint64At(encodedPageRequest, 4),
+		Above:     uint64At(encodedPageRequest, 5),
+		CloseUpTo: uint64At(encodedPageRequest, 6),
+		Bytes:     uint64At(encodedPageRequest, 7),
+		Largest:   uint64At(encodedPageRequest, 8),
+		Have:      encodedPageRequest[streamRequestHeaderSize:],
 	}
 	q.Have, q.Blocks = cutDummyEntry(q.Have, blocksFormat)
 	q.Have, q.WantsLimits = cutDummyEntry(q.Have, limitsFormat)
@@ -141,7 +141,7 @@ func (r *KeyRecord) fingerprint() uint64 {
 
 // A StreamPage is the reply to a StreamRequest. It holds one page of records. The encoding is, with sizes in bytes:
 //
-//	reply head | end 8 | promised 8 | recorded 8 | pause 8, nanoseconds | count 8 | record*, as in a Batch
+//	reply head | end 8 | closed 8 | recorded 8 | pause 8, nanoseconds | count 8 | record*, as in a Batch
 //	| [0 8 | page 8 | window 8 | served 8, nanoseconds] | [length 8 | blocks]
 type StreamPage struct {
 	Reply
@@ -163,7 +163,7 @@ type StreamPage struct {
 
 // AppendHead encodes the header of the page. The caller must append recordCount records after it.
 func (p *StreamPage) AppendHead(dst []byte, recordCount int) []byte {
-	return appendUint64s(p.Reply.AppendHead(dst), p.End, p.Horizon.Promised, p.Horizon.Recorded, uint64(p.Pause), uint64(recordCount))
+	return appendUint64s(p.Reply.AppendHead(dst), p.End, p.Horizon.Closed, p.Horizon.Recorded, uint64(p.Pause), uint64(recordCount))
 }
 
 // AppendStreamRecord appends one record to a page whose header was written by StreamPage.AppendHead.

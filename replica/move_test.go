@@ -14,7 +14,7 @@ var (
 	someReport = replica.Report{Reply: replica.Reply{Epoch: 1, Stamp: 2}, Keeps: true, Lacking: 3, Unfit: "full", Move: 4,
 		ToStream: 5, Pending: 6, Records: 7, Bytes: 8, Rate: 9, Left: time.Minute, Stuck: "down", Incomplete: []byte{10}}
 	someStreamRequest = replica.StreamRequest{To: 1, Epoch: 2, Stamp: 3, Lo: 4, Hi: 5}
-	somePage          = replica.StreamPage{Reply: replica.Reply{Epoch: 1, Stamp: 2}, End: 3, Horizon: replica.Horizon{Promised: 5, Recorded: 4},
+	somePage          = replica.StreamPage{Reply: replica.Reply{Epoch: 1, Stamp: 2}, End: 3, Horizon: replica.Horizon{Closed: 5, Recorded: 4},
 		Records: []replica.KeyRecord{
 			{Key: []byte("a"), Record: replica.Record{Dot: vclock.Dot{Stamp: 6, Actor: 7}, Value: []byte("one")}},
 			{Key: []byte("b"), Record: replica.Record{Dot: vclock.Dot{Stamp: 8, Actor: 9}, Value: []byte("two"), Deadline: 10}},

@@ -8,8 +8,8 @@ import (
 // These are the steps of a tombstone GC round. In a round, the owners of some partitions agree on a timestamp, the
 // horizon, up to which tombstones may be purged. One owner sends these steps to the others:
 //
-//   - RoundPromise: stop accepting new writes at or below the horizon.
-//   - RoundMerge: fetch the missing writes from every other owner, as of a time after that owner's promise.
+//   - RoundClose: stop accepting new writes at or below the horizon.
+//   - RoundMerge: fetch the missing writes from every other owner, as of a time after that owner has closed.
 //   - RoundRecord: persist the horizon.
 //
 // A step starts once all owners have answered the previous step with OK.
@@ -22,7 +22,7 @@ import (
 // member replies, in Dot, with the proposed horizon, lowered if necessary to below its oldest such hint. From then
 // on it refuses such hints at or below that timestamp. The round uses the lowest reply.
 const (
-	RoundPromise = 1
+	RoundClose   = 1
 	RoundMerge   = 2
 	RoundRecord  = 3
 	RoundRecover = 4
@@ -35,7 +35,7 @@ const (
 //	Step 1 | To 8 | Epoch 8 | Stamp 8 | Round 8 | Horizon 8 | owner count 1 | UID 8 … | partition bitmap | actor 8 …
 //
 // The actors are the IDs that the owners currently use in version vectors, as reported in their replies to
-// RoundPromise. Only a RoundRecord carries them, and only if every owner reported one.
+// RoundClose. Only a RoundRecord carries them, and only if every owner reported one.
 type RoundStep struct {
 	Step byte
 	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
@@ -90,7 +90,7 @@ func (r *RoundStep) Append(dst []byte) []byte {
 
 // DecodeRoundStep decodes the output of RoundStep.Append. Partitions alias b.
 func DecodeRoundStep(b []byte) (RoundStep, error) {
-	if len(b) < 42 || b[0] < RoundPromise || b[0] > RoundFloor {
+	if len(b) < 42 || b[0] < RoundClose || b[0] > RoundFloor {
 		return RoundStep{}, ErrMalformed
 	}
 	u := func(at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
@@ -109,7 +109,7 @@ func DecodeRoundStep(b []byte) (RoundStep, error) {
 // A RoundReply is an owner's reply to a [RoundStep]. It is encoded as the head of the Reply, followed by Lost.
 //
 // Lost is a bitmap of partitions, and is set only with status Damaged:
-//   - In reply to [RoundPromise], it lists the partitions in which the owner may lack data. The sender can retry
+//   - In reply to [RoundClose], it lists the partitions in which the owner may lack data. The sender can retry
 //     without them.
 //   - In reply to [RoundRecover], it lists the partitions in which the owner may have lost even synced writes.
 type RoundReply struct {

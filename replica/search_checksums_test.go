@@ -114,7 +114,7 @@ func TestSearchChecksums(t *testing.T) {
 		{name: "a move", holds: true, writes: 2, rounds: 2, move: true, change: none},
 		{name: "a start counts from zero", writes: 2, rounds: 1, restart: true, change: func(r *sumRules) { r.start = false }},
 		{name: "a new owner counts from zero", writes: 2, rounds: 1, move: true, change: func(r *sumRules) { r.move = false }},
-		{name: "a promise makes checksums known", writes: 2, rounds: 1, restart: true, change: func(r *sumRules) { r.merged = false }},
+		{name: "closing makes checksums known", writes: 2, rounds: 1, restart: true, change: func(r *sumRules) { r.merged = false }},
 		{name: "the last slot is left out", writes: 2, rounds: 1, change: func(r *sumRules) { r.whole = false }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -21,11 +21,11 @@ import (
 // endedRules are what may be left out of the rules about who takes over what.
 type endedRules struct {
 	one     bool // one owner does, for each horizon
-	open    bool // until its next promise
+	open    bool // until it closes again
 	current bool // not what owners count with at present
-	below   bool // nor actors that began after the promise
+	below   bool // nor actors that began after it closed
 	merge   bool // a round merges before it records
-	promise bool // and what was on its way then is refused
+	closes  bool // and what was on its way then is refused
 	above   bool // owners take part when the horizon is above what their former actors did
 }
 
@@ -45,12 +45,12 @@ type countState struct {
 // A countOwner is an owner of the counter.
 type countOwner struct {
 	countState
-	before             countState // the write before
-	actor, former      uint8      // and a stamp that no write of an earlier one is above
-	promised, recorded uint8
-	ended              [endedOwners]uint8 // what the last round told; 0: nothing
-	endedAt            uint8
-	takesPart          bool // in the round that is on its way
+	before           countState // the write before
+	actor, former    uint8      // and a stamp that no write of an earlier one is above
+	closed, recorded uint8
+	ended            [endedOwners]uint8 // what the last round told; 0: nothing
+	endedAt          uint8
+	takesPart        bool // in the round that is on its way
 }
 
 // An endedState is all of them, and what is on its way.
@@ -132,9 +132,9 @@ func (s *endedSearch) add(n endedState) {
 
 // late reports whether an owner refuses a write that comes now.
 func (s *endedSearch) late(o *countOwner, c countState) bool {
-	h := replica.Horizon{Promised: uint64(o.promised), Recorded: uint64(o.recorded)}
+	h := replica.Horizon{Closed: uint64(o.closed), Recorded: uint64(o.recorded)}
 	d := vclock.Dot{Stamp: uint64(c.stamp), Actor: 1}
-	return c.stamp == 0 || s.rules.promise && h.Judge(replica.Fresh, d, d, false) == replica.Refuse
+	return c.stamp == 0 || s.rules.closes && h.Judge(replica.Fresh, d, d, false) == replica.Refuse
 }
 
 func (s *endedSearch) follow(at endedState) {
@@ -206,7 +206,7 @@ func (s *endedSearch) count(at endedState, i int) {
 		e.Horizon = 1 << 62
 	}
 	var ended func(vclock.Dot) bool
-	open := e.Open(replica.Horizon{Promised: uint64(o.promised), Recorded: uint64(o.recorded)}) || !s.rules.open || !s.rules.below
+	open := e.Open(replica.Horizon{Closed: uint64(o.closed), Recorded: uint64(o.recorded)}) || !s.rules.open || !s.rules.below
 	if o.endedAt > 0 && open && (int(o.endedAt)%s.owners == i || !s.rules.one) {
 		ended = e.Has
 	}
@@ -230,7 +230,7 @@ func (s *endedSearch) hurtOwner(at endedState, i int) {
 	s.add(n)
 }
 
-// recoverOwner has the others promise up to what may have been lost, and the owner merge with
+// recoverOwner has the others close up to what may have been lost, and the owner merge with
 // them.
 func (s *endedSearch) recoverOwner(at endedState) {
 	n := at
@@ -242,12 +242,12 @@ func (s *endedSearch) recoverOwner(at endedState) {
 	}
 	for j := range s.owners {
 		if j != i && !s.away {
-			n.owners[j].promised = max(n.owners[j].promised, n.asOf)
+			n.owners[j].closed = max(n.owners[j].closed, n.asOf)
 			o.recorded = min(o.recorded, n.owners[j].recorded)
 			s.merge(&n, i, n.owners[j].countState)
 		}
 	}
-	o.promised, n.lacking = max(o.promised, n.asOf), 0
+	o.closed, n.lacking = max(o.closed, n.asOf), 0
 	s.add(n)
 }
 
@@ -276,7 +276,7 @@ func (s *endedSearch) round(at endedState) {
 		s.add(n)
 		return
 	case k < s.owners:
-		n.owners[i].promised = max(n.owners[i].promised, n.horizon)
+		n.owners[i].closed = max(n.owners[i].closed, n.horizon)
 		n.owners[i].takesPart = true
 		if !s.rules.above || n.horizon >= n.owners[i].former {
 			n.told[i] = n.owners[i].actor
@@ -330,7 +330,7 @@ func TestSearchEnded(t *testing.T) {
 		{"later actors", false, 2, 4, 1, 1, 0, func(r *endedRules) { r.below = false }, false},
 		{"no merge", false, 2, 4, 1, 1, 0, func(r *endedRules) { r.merge = false }, false},
 		{"damage and restart", true, 2, 3, 1, 2, 1, func(*endedRules) {}, false},
-		{"what is on its way is taken after damage", false, 2, 4, 0, 1, 1, func(r *endedRules) { r.promise = false }, false},
+		{"what is on its way is taken after damage", false, 2, 4, 0, 1, 1, func(r *endedRules) { r.closes = false }, false},
 		{"damage while another one is away", true, 2, 4, 0, 1, 1, func(*endedRules) {}, true},
 		{"horizons below what was lost", false, 2, 4, 0, 1, 1, func(r *endedRules) { r.above = false }, true},
 	} {

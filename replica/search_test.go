@@ -21,7 +21,7 @@ import (
 // searchRules are what may be left out of the rules of the horizon (I5), or of reads
 // (I4), to see that it is missed.
 type searchRules struct {
-	promise    bool // what comes late is refused
+	closes     bool // what comes late is refused
 	merge      bool // a round merges before it records
 	newer      bool // also what is newer than its horizon
 	recorded   bool // tombstones are kept until a horizon covers them
@@ -29,7 +29,7 @@ type searchRules struct {
 	reread     bool // a read repair that comes late is compared with what there is now
 
 	incomplete bool // an owner that lost data answers no read and takes part in no round
-	yield      bool // the others promise up to what it may have acknowledged
+	yield      bool // the others close up to what it may have acknowledged
 	quorum     bool // it exchanges with enough of the others
 	drop       bool // it loses what they have forgotten
 	again      bool // a read that may have counted it before looks again
@@ -57,17 +57,17 @@ func searchRecord(w uint8) replica.Record {
 // A searchState is one key at its owners, what is on its way, and what was promised
 // to callers.
 type searchState struct {
-	holds              [searchOwners]uint8 // the write, 0 for nothing
-	promised, recorded [searchOwners]uint8
-	issued             uint8
-	pending, acks      [searchWrites + 1]uint8 // by write: owners
-	least              uint8                   // the newest write that was acknowledged or read
-	backs              [searchOwners]uint8     // writes on their way back to an owner: a set
-	reading            uint8                   // what a read joined, that waits for its read repair
-	backed             uint8                   // owners that have it
-	step, horizon      uint8                   // of the round; step 0: there is none
-	rounds, reads      uint8
-	purged             bool // the delete was forgotten somewhere
+	holds            [searchOwners]uint8 // the write, 0 for nothing
+	closed, recorded [searchOwners]uint8
+	issued           uint8
+	pending, acks    [searchWrites + 1]uint8 // by write: owners
+	least            uint8                   // the newest write that was acknowledged or read
+	backs            [searchOwners]uint8     // writes on their way back to an owner: a set
+	reading          uint8                   // what a read joined, that waits for its read repair
+	backed           uint8                   // owners that have it
+	step, horizon    uint8                   // of the round; step 0: there is none
+	rounds, reads    uint8
+	purged           bool // the delete was forgotten somewhere
 
 	// Damage: one owner loses its newest record, once.
 	had              [searchOwners]uint8 // sets of writes that its tables may have
@@ -137,11 +137,11 @@ type search struct {
 
 // judge is what owner i does with write w.
 func (s *search) judge(n *searchState, i int, w uint8, from replica.Source) replica.Judgement {
-	h := replica.Horizon{Promised: uint64(n.promised[i]), Recorded: uint64(n.recorded[i])}
+	h := replica.Horizon{Closed: uint64(n.closed[i]), Recorded: uint64(n.recorded[i])}
 	rec := searchRecord(w)
 	j := h.Judge(from, rec.Dot, rec.Dot, rec.Gone(h.Recorded))
 	switch {
-	case !s.rules.promise && from == replica.Fresh, !s.rules.reread && j == replica.Reread:
+	case !s.rules.closes && from == replica.Fresh, !s.rules.reread && j == replica.Reread:
 		return replica.Take
 	}
 	return j
@@ -301,7 +301,7 @@ func (s *search) hurt(at searchState, i int) {
 	}
 }
 
-// recoverStep has the owner that lost data go on by one step: the others promise in turn, it
+// recoverStep has the owner that lost data go on by one step: the others close in turn, it
 // exchanges with them in turn, and is whole.
 func (s *search) recoverStep(at searchState) {
 	i := int(at.hurt) - 1
@@ -321,7 +321,7 @@ func (s *search) recoverStep(at searchState) {
 		case n.yielded&bit == 0:
 			n.yielded |= bit
 			if s.rules.yield {
-				n.promised[j] = max(n.promised[j], n.asOf)
+				n.closed[j] = max(n.closed[j], n.asOf)
 			}
 		case n.fetched&bit == 0 && enough(n.yielded):
 			s.fetch(&n, i, j)
@@ -365,7 +365,7 @@ func (s *search) fetch(n *searchState, i, j int) {
 }
 
 func (n *searchState) whole(i int) {
-	n.recorded[i], n.promised[i], n.recovering = n.low, max(n.promised[i], n.asOf), false
+	n.recorded[i], n.closed[i], n.recovering = n.low, max(n.closed[i], n.asOf), false
 }
 
 // settle looks at what comes of a state when faults end, and no client writes: hints are
@@ -504,7 +504,7 @@ func (s *search) takeBack(at searchState, i int, w uint8) {
 }
 
 // round has a round go on by one step. Its driver goes from owner to owner: each
-// promises, then each merges what every other has, then each records. The driver's own code
+// closes, then each merges what every other has, then each records. The driver's own code
 // goes through its steps in TestSimRoundCrashes.
 func (s *search) round(at searchState) {
 	const merges = searchOwners * (searchOwners - 1)
@@ -531,7 +531,7 @@ func (s *search) round(at searchState) {
 		end()
 		return
 	case k < searchOwners:
-		n.promised[k] = max(n.promised[k], n.horizon)
+		n.closed[k] = max(n.closed[k], n.horizon)
 		if !s.rules.sums.merged {
 			n.sums.unknown[k] = false
 		}
@@ -582,7 +582,7 @@ func TestSearchDamage(t *testing.T) {
 	}{
 		{"damage", true, true, false, 1, func(*searchRules) {}},
 		{"incomplete owners take part", false, true, false, 0, func(r *searchRules) { r.incomplete = false }},
-		{"the others do not promise", false, true, false, 0, func(r *searchRules) { r.yield = false }},
+		{"the others do not close", false, true, false, 0, func(r *searchRules) { r.yield = false }},
 		{"one other owner is enough", false, true, false, 0, func(r *searchRules) { r.quorum = false }},
 		{"what was forgotten stays", false, true, false, 0, func(r *searchRules) { r.drop = false }},
 		{"a read counts on what was lost", false, true, false, 1, func(r *searchRules) { r.again = false }},
@@ -616,7 +616,7 @@ func TestSearchHorizon(t *testing.T) {
 	}{
 		{"all rules", true, 2, 1, 2, func(*searchRules) {}},
 		{"all rules, another put", true, 3, 2, 1, func(*searchRules) {}},
-		{"no promise", false, 2, 1, 1, func(r *searchRules) { r.promise = false }},
+		{"no closed timestamp", false, 2, 1, 1, func(r *searchRules) { r.closes = false }},
 		{"no merge", false, 2, 1, 1, func(r *searchRules) { r.merge = false }},
 		{"no merge of what is newer", false, 3, 2, 1, func(r *searchRules) { r.newer = false }},
 		{"no horizon", false, 2, 0, 1, func(r *searchRules) { r.recorded = false }},

@@ -176,7 +176,7 @@ func FuzzDecode(f *testing.F) {
 	a := replica.ForwardReply{Held: q.Record}
 	head, _ = a.AppendHead(nil)
 	f.Add(append(head, "value"...))
-	e := replica.ExplainReply{Owner: true, Horizon: replica.Horizon{Promised: 2, Recorded: 1}, Missed: []replica.Missed{{Owner: 3, Hint: true}, {Owner: 4, Mark: true}}}
+	e := replica.ExplainReply{Owner: true, Horizon: replica.Horizon{Closed: 2, Recorded: 1}, Missed: []replica.Missed{{Owner: 3, Hint: true}, {Owner: 4, Mark: true}}}
 	f.Add(e.Append(nil))
 	s := replica.ConditionReply{Refuses: true, Incomplete: []byte{1, 2}, Needed: []byte{3, 4}, Kept: []replica.Kept{{Target: 5, Hints: 6, Partitions: 7}}}
 	f.Add(s.Append(nil))

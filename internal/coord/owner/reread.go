@@ -31,14 +31,14 @@ func (o *Owner) reconcileOldWriteWithOwners(w *store.WriteBatch, deadline time.T
 	// the reader has just seen it at one of them.
 	suffices := func(remote replica.Record) bool {
 		known, err := replica.Join(own.Record, remote)
-		return w.Source != replica.ReadRepair || err != nil || containsWritesUpTo(known, late.Record, before.Promised)
+		return w.Source != replica.ReadRepair || err != nil || containsWritesUpTo(known, late.Record, before.Closed)
 	}
 	remote, ok := o.readFromOtherOwners(v, late.Key, suffices, deadline)
 	if !ok {
 		return errs.Behind
 	}
 	known, err := replica.Join(own.Record, remote)
-	if err != nil || !containsWritesUpTo(known, late.Record, before.Promised) {
+	if err != nil || !containsWritesUpTo(known, late.Record, before.Closed) {
 		return errs.Behind
 	}
 	toStore := remote

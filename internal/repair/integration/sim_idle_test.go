@@ -81,11 +81,11 @@ func TestSimIdleOutdatesCopies(t *testing.T) {
 		for i := range 3 {
 			require.NoError(c.T, c.Node(i).Delete(ctx, fmt.Sprint("key", i)))
 			s := probe.Store(c.Node(i).DB())
-			for written := s.Clock.Last(); s.Horizons.ForPartition(0).Promised < written; {
+			for written := s.Clock.Last(); s.Horizons.ForPartition(0).Closed < written; {
 				require.Less(c.T, c.Now(), 10*time.Minute)
 				time.Sleep(10 * time.Millisecond)
 			}
-			first := s.Horizons.ForPartition(0).Promised
+			first := s.Horizons.ForPartition(0).Closed
 			time.Sleep(40 * time.Second)
 			require.Greater(c.T, s.Horizons.ForPartition(0).Recorded, first)
 		}

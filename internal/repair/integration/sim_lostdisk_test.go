@@ -383,7 +383,7 @@ func TestSimLostDiskApart(t *testing.T) {
 		}
 		time.Sleep(sim.TwoRounds)
 		for _, key := range keys {
-			require.Greater(c.T, probe.HorizonOf(c.Node(0).DB(), key).Recorded, probe.HorizonOf(c.Node(7).DB(), key).Promised)
+			require.Greater(c.T, probe.HorizonOf(c.Node(0).DB(), key).Recorded, probe.HorizonOf(c.Node(7).DB(), key).Closed)
 		}
 		c.Crash(2) // nobody's node any more
 		c.Heal()
@@ -392,7 +392,7 @@ func TestSimLostDiskApart(t *testing.T) {
 		for _, key := range keys {
 			h := probe.HorizonOf(c.Node(7).DB(), key)
 			require.NotZero(c.T, h.Recorded)
-			require.LessOrEqual(c.T, h.Recorded, h.Promised)
+			require.LessOrEqual(c.T, h.Recorded, h.Closed)
 			_, err := c.Node(7).Get(ctx, key, kvstore.All)
 			require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 		}

@@ -255,7 +255,7 @@ func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
 			closed, recorded := uint64(math.MaxUint64), uint64(0)
 			for _, n := range c.Nodes() {
 				h := probe.HorizonOf(n.DB(), key)
-				closed, recorded = min(closed, h.Promised), max(recorded, h.Recorded)
+				closed, recorded = min(closed, h.Closed), max(recorded, h.Recorded)
 			}
 			require.LessOrEqual(c.T, recorded, closed)
 		}
@@ -423,7 +423,7 @@ func TestSimRoundsWaitForHints(t *testing.T) {
 				write(1)
 			}
 			require.Positive(c.T, db.Metrics().PendingHints)
-			return probe.Store(db).Horizons.ForPartition(0).Promised
+			return probe.Store(db).Horizons.ForPartition(0).Closed
 		}
 		c.Crash(away)
 		for range 300 {

@@ -37,7 +37,7 @@ func byHand(t *testing.T, set func(*kvstore.Options), scene func(c *kvtest.Clust
 		round := probe.NewManualTombstoneGCRound(c.Node(0).DB())
 		step := func(node int, step byte) error { return round(c.Node(node).DB(), step) }
 		for node := range 3 {
-			require.NoError(c.T, step(node, replica.RoundPromise))
+			require.NoError(c.T, step(node, replica.RoundClose))
 		}
 		scene(c, step)
 	})

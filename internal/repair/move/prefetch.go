@@ -140,7 +140,7 @@ func (f *pagePrefetcher) next() *streamedPage {
 	f.learnFrom(pg, head, short && got.rest == nil)
 	if before, ok := f.returned[pg.partition]; ok {
 		h := &pg.after.horizon
-		h.Promised = max(h.Promised, before.horizon.Promised)
+		h.Closed = max(h.Closed, before.horizon.Closed)
 		h.Recorded = min(h.Recorded, before.horizon.Recorded)
 	}
 	f.returned[pg.partition] = pg.after

@@ -36,7 +36,7 @@ func TestAloneHorizonAtOpen(t *testing.T) {
 		require.NoError(t, err)
 		held, err = probe.LocalRecords(db)
 		require.NoError(t, err)
-		require.Greater(t, held[key].Dot.Stamp, probe.HorizonOf(db, key).Promised)
+		require.Greater(t, held[key].Dot.Stamp, probe.HorizonOf(db, key).Closed)
 		if life%2 == 0 {
 			require.NoError(t, db.Close())
 		} else { // it loses its power

@@ -28,7 +28,7 @@ type owner struct {
 
 func newOwner(width uint64) *owner {
 	o := &owner{}
-	o.ChecksumTable = sums.NewChecksumTable(1, width, func(int) replica.Horizon { return replica.Horizon{Promised: o.closed} })
+	o.ChecksumTable = sums.NewChecksumTable(1, width, func(int) replica.Horizon { return replica.Horizon{Closed: o.closed} })
 	return o
 }
 
