@@ -10,12 +10,12 @@ import (
 )
 
 // An anti-entropy exchange compares the partitions that two owners share, and sends each owner the records that it
-// lacks. The initiator drives the exchange. In the diagram, "cut" is a cutoff timestamp, and "floors" are the
+// lacks. The initiator drives the exchange. In the diagram, "cut" is a cutoff timestamp, and "horizons" are the
 // partitions' tombstone GC horizons.
 //
 //	initiator                             responder
-//	ExchangeOpen: range, cut, floors  ─>  builds its tree of the same range
-//	          <─ ExchangeOpened: shape, root; or lower floors, with which to open again
+//	ExchangeOpen: range, cut, horizons ─>  builds its tree of the same range
+//	          <─ ExchangeOpened: shape, root; or lower horizons, with which to open again
 //	merkle requests, while they differ ─>
 //	          <─ merkle replies
 //	ExchangeVersions: what the initiator holds at the tokens that differ ─>
@@ -40,21 +40,20 @@ const (
 	ExchangeChecksums = 5
 )
 
-// MaxFloors is the maximum number of [FloorRun] entries in one anti-entropy message. A floor is a partition's
-// tombstone GC horizon.
-const MaxFloors = 1 << 16
+// MaxHorizonRuns is the maximum number of [HorizonRun] entries in one anti-entropy message.
+const MaxHorizonRuns = 1 << 16
 
-// A FloorRun is one entry of a run-length encoded list: Count adjacent partitions have the tombstone GC horizon
-// Floor.
-type FloorRun struct {
-	Count uint32
-	Floor vclock.Dot
+// A HorizonRun is one entry of a run-length encoded list: Count adjacent partitions have the tombstone GC horizon
+// Horizon.
+type HorizonRun struct {
+	Count   uint32
+	Horizon vclock.Dot
 }
 
 // An OpenExchange is the request that starts an anti-entropy exchange. The encoding is, with sizes in bytes:
 //
 //	kind 1 | to 8 | epoch 8 | stamp 8 | from 8 | flags 1 | lo 8 | hi 8 | cut 8 | count 8
-//	| runs 4 | (count 4 | floor 8+8)* | partitions, a bit each
+//	| runs 4 | (count 4 | horizon 8+8)* | partitions, a bit each
 type OpenExchange struct {
 	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
 	To, Epoch, Stamp uint64
@@ -72,9 +71,9 @@ type OpenExchange struct {
 	Cut uint64
 	// Count is the number of records that the initiator has.
 	Count uint64
-	// Floors holds the initiator's tombstone GC horizon for every partition, starting at partition 0. Only the
+	// Horizons holds the initiator's tombstone GC horizon for every partition, starting at partition 0. Only the
 	// entries for the compared partitions are meaningful.
-	Floors []FloorRun
+	Horizons []HorizonRun
 	// Partitions is a bitmap of the partitions to compare. If it is empty, all shared partitions are compared.
 	Partitions []byte
 }
@@ -101,7 +100,7 @@ func (o *OpenExchange) Append(dst []byte) []byte {
 	for _, x := range []uint64{o.Lo, o.Hi, o.Cut, o.Count} {
 		dst = binary.LittleEndian.AppendUint64(dst, x)
 	}
-	return append(appendGCHorizons(dst, o.Floors), o.Partitions...)
+	return append(appendGCHorizons(dst, o.Horizons), o.Partitions...)
 }
 
 // DecodeOpenExchange decodes the output of OpenExchange.Append.
@@ -113,74 +112,74 @@ func DecodeOpenExchange(b []byte) (OpenExchange, error) {
 	o := OpenExchange{To: u(1), Epoch: u(9), Stamp: u(17), From: u(25), Above: b[33]&1 == 1, Rest: b[33]&2 == 2, Patient: b[33]&4 == 4,
 		Range: merkle.Range{Lo: u(34), Hi: u(42)}, Cut: u(50), Count: u(58)}
 	var err error
-	o.Floors, o.Partitions, err = decodeGCHorizons(b[66:])
+	o.Horizons, o.Partitions, err = decodeGCHorizons(b[66:])
 	if o.Lo > o.Hi {
 		err = ErrMalformed
 	}
 	return o, err
 }
 
-func appendGCHorizons(dst []byte, floors []FloorRun) []byte {
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(floors)))
-	for _, f := range floors {
+func appendGCHorizons(dst []byte, horizons []HorizonRun) []byte {
+	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(horizons)))
+	for _, f := range horizons {
 		dst = binary.LittleEndian.AppendUint32(dst, f.Count)
-		dst = binary.LittleEndian.AppendUint64(dst, f.Floor.Stamp)
-		dst = binary.LittleEndian.AppendUint64(dst, f.Floor.Actor)
+		dst = binary.LittleEndian.AppendUint64(dst, f.Horizon.Stamp)
+		dst = binary.LittleEndian.AppendUint64(dst, f.Horizon.Actor)
 	}
 	return dst
 }
 
-func decodeGCHorizons(b []byte) ([]FloorRun, []byte, error) {
+func decodeGCHorizons(b []byte) ([]HorizonRun, []byte, error) {
 	if len(b) < 4 {
 		return nil, nil, ErrMalformed
 	}
 	n := int(binary.LittleEndian.Uint32(b))
-	if n < 0 || n > MaxFloors || n > (len(b)-4)/20 {
+	if n < 0 || n > MaxHorizonRuns || n > (len(b)-4)/20 {
 		return nil, nil, ErrMalformed
 	}
 	b = b[4:]
-	var floors []FloorRun
+	var horizons []HorizonRun
 	for range n {
-		floor := vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[4:]), Actor: binary.LittleEndian.Uint64(b[12:])}
-		floors = append(floors, FloorRun{binary.LittleEndian.Uint32(b), floor})
+		horizon := vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[4:]), Actor: binary.LittleEndian.Uint64(b[12:])}
+		horizons = append(horizons, HorizonRun{binary.LittleEndian.Uint32(b), horizon})
 		b = b[20:]
 	}
-	return floors, b, nil
+	return horizons, b, nil
 }
 
-// FloorRuns run-length encodes a list that has one tombstone GC horizon per partition.
-func FloorRuns(gcHorizons []vclock.Dot) []FloorRun {
-	var runs []FloorRun
+// HorizonRuns run-length encodes a list that has one tombstone GC horizon per partition.
+func HorizonRuns(gcHorizons []vclock.Dot) []HorizonRun {
+	var runs []HorizonRun
 	for _, f := range gcHorizons {
-		if n := len(runs); n > 0 && runs[n-1].Floor == f {
+		if n := len(runs); n > 0 && runs[n-1].Horizon == f {
 			runs[n-1].Count++
 		} else {
-			runs = append(runs, FloorRun{1, f})
+			runs = append(runs, HorizonRun{1, f})
 		}
 	}
 	return runs
 }
 
-// Floors expands a run-length encoded list into one tombstone GC horizon per partition. Partitions beyond the last
+// Horizons expands a run-length encoded list into one tombstone GC horizon per partition. Partitions beyond the last
 // run get the zero Dot.
-func Floors(runs []FloorRun, partitionCount int) (gcHorizons []vclock.Dot) {
-	floors := make([]vclock.Dot, 0, partitionCount)
+func Horizons(runs []HorizonRun, partitionCount int) (gcHorizons []vclock.Dot) {
+	horizons := make([]vclock.Dot, 0, partitionCount)
 	for _, r := range runs {
-		for range min(int(r.Count), partitionCount-len(floors)) {
-			floors = append(floors, r.Floor)
+		for range min(int(r.Count), partitionCount-len(horizons)) {
+			horizons = append(horizons, r.Horizon)
 		}
 	}
-	return floors[:partitionCount]
+	return horizons[:partitionCount]
 }
 
-// LowerFloors sets each entry of gcHorizons to the minimum of the local and the peer's tombstone GC horizon for
+// LowerHorizons sets each entry of gcHorizons to the minimum of the local and the peer's tombstone GC horizon for
 // that partition. Partitions that the peer does not list are set to zero.
-func LowerFloors(gcHorizons []vclock.Dot, peerGCHorizons []FloorRun) {
+func LowerHorizons(gcHorizons []vclock.Dot, peerGCHorizons []HorizonRun) {
 	p := 0
 	for _, r := range peerGCHorizons {
 		for range min(int(r.Count), len(gcHorizons)-p) {
-			if r.Floor.Less(gcHorizons[p]) {
-				gcHorizons[p] = r.Floor
+			if r.Horizon.Less(gcHorizons[p]) {
+				gcHorizons[p] = r.Horizon
 			}
 			p++
 		}
@@ -190,19 +189,19 @@ func LowerFloors(gcHorizons []vclock.Dot, peerGCHorizons []FloorRun) {
 
 // An ExchangeOpened answers an OpenExchange. The encoding is, with sizes in bytes:
 //
-//	reply head | session 8 | root 16 | shape 17 | runs 4 | (count 4 | floor 8+8)* | partitions, a bit each, or nothing
+//	reply head | session 8 | root 16 | shape 17 | runs 4 | (count 4 | horizon 8+8)* | partitions, a bit each, or nothing
 type ExchangeOpened struct {
 	Reply
 	// Session identifies the anti-entropy session. It is 0 if the responder declined because some of its tombstone
 	// GC horizons are lower than the initiator's. The initiator must then retry with the lower horizons, which are
-	// in Floors.
+	// in Horizons.
 	Session uint64
 	Root    merkle.Digest
 	// Shape describes the responder's Merkle tree, which may cover only the first part of the requested token
 	// range.
 	Shape merkle.Shape
-	// Floors holds the responder's tombstone GC horizon for every partition.
-	Floors []FloorRun
+	// Horizons holds the responder's tombstone GC horizon for every partition.
+	Horizons []HorizonRun
 	// Lost is a bitmap of the partitions that the responder excludes because it has lost data in them. It may be
 	// empty.
 	Lost []byte
@@ -212,7 +211,7 @@ type ExchangeOpened struct {
 func (o *ExchangeOpened) Append(dst []byte) []byte {
 	dst = binary.LittleEndian.AppendUint64(o.AppendHead(dst), o.Session)
 	dst = append(dst, o.Root[:]...)
-	return append(appendGCHorizons(o.Shape.Append(dst), o.Floors), o.Lost...)
+	return append(appendGCHorizons(o.Shape.Append(dst), o.Horizons), o.Lost...)
 }
 
 // DecodeExchangeOpened decodes an ExchangeOpened. If the status is not OK, only Reply is set.
@@ -228,7 +227,7 @@ func DecodeExchangeOpened(b []byte) (ExchangeOpened, error) {
 	o.Session = binary.LittleEndian.Uint64(b)
 	o.Root = merkle.Digest(b[8:])
 	if o.Shape, b, err = merkle.DecodeShape(b[8+merkle.DigestBytes:]); err == nil {
-		o.Floors, o.Lost, err = decodeGCHorizons(b)
+		o.Horizons, o.Lost, err = decodeGCHorizons(b)
 	}
 	return o, err
 }
@@ -484,7 +483,7 @@ func DecodeAskChecksums(b []byte) (AskChecksums, error) {
 	u := func(at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
 	a := AskChecksums{To: u(1), Epoch: u(9), Stamp: u(17), UpTo: u(25),
 		Chunk: binary.LittleEndian.Uint32(b[33:]), Partitions: b[askChecksumsHeaderSize:]}
-	if a.Chunk == 0 || a.Chunk > MaxFloors {
+	if a.Chunk == 0 || a.Chunk > MaxHorizonRuns {
 		return AskChecksums{}, ErrMalformed
 	}
 	return a, nil

@@ -18,15 +18,15 @@ import (
 // that the sender acknowledged may still be on its way to them, and the recovery would miss it. RoundRecover makes
 // them reject such late writes. An owner replies Damaged if it has lost data too.
 //
-// RoundFloor goes to every member before a round. It keeps the horizon below all undelivered sloppy-quorum hints. A
-// member replies, in Dot, with the proposed horizon, lowered if necessary to below its oldest such hint. From then
+// RoundCloseHints goes to every member before a round. It keeps the horizon below all undelivered sloppy-quorum hints.
+// A member replies, in Dot, with the proposed horizon, lowered if necessary to below its oldest such hint. From then
 // on it refuses such hints at or below that timestamp. The round uses the lowest reply.
 const (
-	RoundClose   = 1
-	RoundMerge   = 2
-	RoundRecord  = 3
-	RoundRecover = 4
-	RoundFloor   = 5
+	RoundClose      = 1
+	RoundMerge      = 2
+	RoundRecord     = 3
+	RoundRecover    = 4
+	RoundCloseHints = 5
 )
 
 // A RoundStep asks an owner to perform one step of the protocol that advances the tombstone GC horizon. Its fields
@@ -90,7 +90,7 @@ func (r *RoundStep) Append(dst []byte) []byte {
 
 // DecodeRoundStep decodes the output of RoundStep.Append. Partitions alias b.
 func DecodeRoundStep(b []byte) (RoundStep, error) {
-	if len(b) < 42 || b[0] < RoundClose || b[0] > RoundFloor {
+	if len(b) < 42 || b[0] < RoundClose || b[0] > RoundCloseHints {
 		return RoundStep{}, ErrMalformed
 	}
 	u := func(at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }

@@ -33,7 +33,7 @@ type searchRules struct {
 	quorum     bool // it exchanges with enough of the others
 	drop       bool // it loses what they have forgotten
 	again      bool // a read that may have counted it before looks again
-	floor      bool // no horizon passes a hint that was counted
+	closeHints bool // no horizon passes a hint that was counted
 
 	sums sumRules
 }
@@ -79,7 +79,7 @@ type searchState struct {
 
 	// Hints that count, at a fourth node.
 	hints, sloppy [searchWrites + 1]uint8 // by write: owners
-	hintFloor     uint8
+	hintsClosed   uint8
 
 	sums sumState
 }
@@ -273,7 +273,7 @@ func (s *search) hint(at searchState, i int, w uint8) {
 
 // hintable reports whether the fourth node may keep write w for owner i.
 func (s *search) hintable(n *searchState, i int, w uint8) bool {
-	return s.hints && n.pending[w]>>i&1 == 1 && n.sloppy[w]>>i&1 == 0 && (w > n.hintFloor || !s.rules.floor)
+	return s.hints && n.pending[w]>>i&1 == 1 && n.sloppy[w]>>i&1 == 0 && (w > n.hintsClosed || !s.rules.closeHints)
 }
 
 func (s *search) handOver(n *searchState, i int, w uint8) {
@@ -521,12 +521,12 @@ func (s *search) round(at searchState) {
 	case k < 0:
 		n.rounds++
 		n.horizon = at.issued
-		for w := n.horizon; w > 0 && s.rules.floor; w-- {
+		for w := n.horizon; w > 0 && s.rules.closeHints; w-- {
 			if n.hints[w] != 0 {
 				n.horizon = w - 1
 			}
 		}
-		n.hintFloor = max(n.hintFloor, n.horizon)
+		n.hintsClosed = max(n.hintsClosed, n.horizon)
 	case k < searchOwners && out(k):
 		end()
 		return
@@ -547,8 +547,8 @@ func (s *search) round(at searchState) {
 			skipped.step++
 			s.add(skipped) // and it may merge all the same: after a duplicate, or with an older peer
 		}
-		floor := min(n.recorded[i], n.recorded[j]) // what is behind it on both sides is left out
-		compared := func(w uint8) bool { return floor < w && (w <= n.horizon || s.rules.newer) }
+		lowest := min(n.recorded[i], n.recorded[j]) // what is behind it on both sides is left out
+		compared := func(w uint8) bool { return lowest < w && (w <= n.horizon || s.rules.newer) }
 		if w := n.holds[j]; s.rules.merge && (compared(w) || compared(n.holds[i])) && s.judge(&n, i, w, replica.Exchanged) == replica.Take {
 			s.join(&n, i, w)
 		}
@@ -587,7 +587,7 @@ func TestSearchDamage(t *testing.T) {
 		{"what was forgotten stays", false, true, false, 0, func(r *searchRules) { r.drop = false }},
 		{"a read counts on what was lost", false, true, false, 1, func(r *searchRules) { r.again = false }},
 		{"hints", true, false, true, 0, func(*searchRules) {}},
-		{"horizons pass hints", false, false, true, 0, func(r *searchRules) { r.floor = false }},
+		{"horizons pass hints", false, false, true, 0, func(r *searchRules) { r.closeHints = false }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := search{rules: allRules, writes: 2, rounds: 1, reads: tt.reads, damage: tt.damage, hints: tt.hints}

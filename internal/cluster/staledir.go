@@ -36,19 +36,19 @@ func (c *clockMonitor) appendGCHorizons(reply []byte, uid uint64) []byte {
 		horizons[p] = proven[p]
 	}
 	reply = append(reply, encodeUint64s(boolToUint64(c.cluster.store.Self.FromBackup))...)
-	for _, run := range replica.FloorRuns(horizons) {
-		reply = append(reply, encodeUint64s(uint64(run.Count), run.Floor.Stamp)...)
+	for _, run := range replica.HorizonRuns(horizons) {
+		reply = append(reply, encodeUint64s(uint64(run.Count), run.Horizon.Stamp)...)
 	}
 	return reply
 }
 
 // decodeGCHorizons decodes the run-length encoded GC horizons that appendGCHorizons wrote. It returns nil if b is
 // empty.
-func decodeGCHorizons(b []byte) (runs []replica.FloorRun, fromBackup bool) {
+func decodeGCHorizons(b []byte) (runs []replica.HorizonRun, fromBackup bool) {
 	fromBackup = uint64At(b, 0) != 0
-	for b = b[min(len(b), 8):]; len(b) >= 16 && len(runs) < replica.MaxFloors; b = b[16:] {
-		count := uint32(min(uint64At(b, 0), replica.MaxFloors))
-		runs = append(runs, replica.FloorRun{Count: count, Floor: vclock.Dot{Stamp: uint64At(b, 1)}})
+	for b = b[min(len(b), 8):]; len(b) >= 16 && len(runs) < replica.MaxHorizonRuns; b = b[16:] {
+		count := uint32(min(uint64At(b, 0), replica.MaxHorizonRuns))
+		runs = append(runs, replica.HorizonRun{Count: count, Horizon: vclock.Dot{Stamp: uint64At(b, 1)}})
 	}
 	return runs, fromBackup
 }
@@ -107,7 +107,7 @@ func (c *clockMonitor) staleDirReason(v *View, uid uint64, r *clockReading) stri
 	unchanged := v.Ring.Select(func(p int) bool { return v.Ring.Changed(p) <= r.epoch })
 	partitions := v.PartitionsSharedWith(uid).Intersect(unchanged).Without(c.cluster.store.Damage.IncompletePartitions())
 	switch {
-	case c.cluster.store.Horizons.IsStaleComparedToPeer(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
+	case c.cluster.store.Horizons.IsStaleComparedToPeer(partitions, replica.Horizons(r.horizons, v.Ring.Partitions())):
 		return "another owner's horizon is above what this node has promised"
 	case c.cluster.store.Self.FromBackup && !r.fromBackup && !c.cluster.IsDataDirConfirmedCurrent() &&
 		partitions.Len() > 0 && v.Ring.Replicated():
