@@ -14,7 +14,7 @@ import (
 // partitions' tombstone GC horizons.
 //
 //	initiator                             responder
-//	ExchangeOpen: range, cut, horizons ─>  builds its tree of the same range
+//	ExchangeOpen: range, cut, horizons ─> builds its tree of the same range
 //	          <─ ExchangeOpened: shape, root; or lower horizons, with which to open again
 //	merkle requests, while they differ ─>
 //	          <─ merkle replies

@@ -3,7 +3,7 @@ package vclock
 import "fmt"
 
 // A Dot identifies a write by its timestamp and the actor that issued the timestamp. Dots are never reused, so two
-// records with the same dot are the same write (invariant I6).
+// records with the same dot are the same write (invariant I6). Stamp is the timestamp.
 type Dot struct{ Stamp, Actor uint64 }
 
 // Compare orders dots by stamp, then actor. It returns -1, 0 or +1.
