@@ -316,7 +316,7 @@ func TestSimRebuildRestartsAfterALoss(t *testing.T) {
 		return missing
 	}
 	require.Zero(t, missingKeys(t))
-	t.Run("without HealLosses", func(t *testing.T) {
+	t.Run("without RecoveryLosses", func(t *testing.T) {
 		sim.DisableRule(t, defences.RecoveryLosses)
 		require.NotZero(t, missingKeys(t))
 	})
@@ -360,7 +360,7 @@ func TestSimRebuildRestartsWithOtherOwners(t *testing.T) {
 		}
 		t.Run(change.name, func(t *testing.T) {
 			require.GreaterOrEqual(t, recordsAfterChange(t), uint64(slowKeys))
-			t.Run("without HealOwners", func(t *testing.T) {
+			t.Run("without RecoveryOwners", func(t *testing.T) {
 				sim.DisableRule(t, defences.RecoveryOwners)
 				require.Less(t, recordsAfterChange(t), uint64(slowKeys))
 			})
@@ -389,7 +389,7 @@ func TestSimRecoveryBesideAMove(t *testing.T) {
 	}
 	recovered, unchanged := firstRecovered(t)
 	require.Equal(t, unchanged, recovered)
-	t.Run("without HealOwners", func(t *testing.T) {
+	t.Run("without RecoveryOwners", func(t *testing.T) {
 		sim.DisableRule(t, defences.RecoveryOwners)
 		recovered, unchanged := firstRecovered(t)
 		require.Greater(t, recovered, unchanged)

@@ -91,7 +91,7 @@ func TestSimMoveLosesDeletes(t *testing.T) {
 		})(t, 1, func(*kvstore.Options) {})
 		return back
 	}
-	t.Run("with PullForgets", func(t *testing.T) { require.Zero(t, scene(t)) })
+	t.Run("with StreamForgets", func(t *testing.T) { require.Zero(t, scene(t)) })
 	t.Run("without", func(t *testing.T) {
 		sim.DisableRule(t, defences.StreamForgets)
 		require.NotZero(t, scene(t), "the rule is not needed")
