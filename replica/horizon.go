@@ -7,15 +7,15 @@ import (
 )
 
 // A Horizon holds the two timestamps that control tombstone garbage collection for one partition on one owner:
-//   - Promised is the closed timestamp. The owner accepts no new write at or below it.
+//   - Closed is the closed timestamp. The owner accepts no new write at or below it.
 //   - Recorded is the tombstone GC horizon. All owners hold every write at or below it, so tombstones that old may
 //     be purged.
 //
 // Both are made durable before they take effect. They only rise, except that data loss or a new owner resets
 // Recorded.
 //
-// Invariant: Recorded <= Promised.
-type Horizon struct{ Promised, Recorded uint64 }
+// Invariant: Recorded <= Closed.
+type Horizon struct{ Closed, Recorded uint64 }
 
 // Forgotten detects deletes that this owner has missed and whose tombstones are already purged. It compares the
 // local record of a key with remote, another owner's record. If local still has deleted values, Forgotten returns a
@@ -52,9 +52,9 @@ func Forgotten(local, remote Record, gcHorizon vclock.Dot) (removal Record, loca
 	return FromSet(theirs), true, nil
 }
 
-// Heals reports whether enough of a partition's owners are complete (have lost no data) to recover every write that
-// a majority acknowledged. With n owners and a majority of W, that takes n-W+1 complete owners.
-func Heals(owners, completeOwners int) (canRecoverAllWrites bool) {
+// CanRecover reports whether enough of a partition's owners are complete (have lost no data) to recover every write
+// that a majority acknowledged. With n owners and a majority of W, that takes n-W+1 complete owners.
+func CanRecover(owners, completeOwners int) (canRecoverAllWrites bool) {
 	return completeOwners >= owners-owners/2
 }
 
@@ -63,16 +63,16 @@ type Source uint8
 
 const (
 	// Fresh means that the record is a write on its way from its coordinator. It arrives either directly or through
-	// ordinary hinted handoff. For hints that were part of a sloppy quorum, see Counted.
+	// ordinary hinted handoff. For hints that were part of a sloppy quorum, see SloppyHint.
 	Fresh Source = iota
-	// WrittenBack means that the record comes from read repair.
-	WrittenBack
+	// ReadRepair means that the record comes from a read that repairs the replica.
+	ReadRepair
 	// Exchanged means that the record was just copied from another owner's current data, as in anti-entropy or
 	// rebalancing.
 	Exchanged
-	// Counted means that the record is a hint that counted towards a sloppy quorum. The client's acknowledged write
+	// SloppyHint means that the record is a hint that counted towards a sloppy quorum. The client's acknowledged write
 	// depends on it, so it is never refused for arriving late. Tombstone GC waits for such hints.
-	Counted
+	SloppyHint
 )
 
 // A Judgement is an owner's decision about an incoming record.
@@ -96,15 +96,15 @@ const (
 // remove the record (see [Record.Gone]).
 func (h Horizon) Judge(from Source, oldestWrite, newestWrite vclock.Dot, purgeable bool) Judgement {
 	switch {
-	case from == Fresh && newestWrite.Stamp <= h.Promised:
+	case from == Fresh && newestWrite.Stamp <= h.Closed:
 		// The write arrived too late to be stored. Refuse it even if it is a tombstone that GC would purge anyway.
 		// Otherwise the owner would acknowledge a delete that it never applied.
 		return Refuse
 	case purgeable && newestWrite.Stamp <= h.Recorded:
 		return Ignore
-	case from == Counted && oldestWrite.Stamp > h.Recorded:
+	case from == SloppyHint && oldestWrite.Stamp > h.Recorded:
 		return Take
-	case from == Exchanged || oldestWrite.Stamp > h.Promised:
+	case from == Exchanged || oldestWrite.Stamp > h.Closed:
 		return Take
 	}
 	return Reread
@@ -135,5 +135,5 @@ func (e *Ended) Has(actorsLastDot vclock.Dot) (willNeverWriteAgain bool) {
 // Compacting is allowed only until the next round of tombstone GC begins, so that the round copies the result to
 // all owners. Otherwise another owner could miss the result and add the same counts a second time.
 func (e *Ended) Open(h Horizon) (mayCompactCounters bool) {
-	return h.Recorded == e.Horizon && h.Promised == e.Horizon
+	return h.Recorded == e.Horizon && h.Closed == e.Horizon
 }

@@ -12,7 +12,7 @@ import (
 
 func TestJudge(t *testing.T) {
 	dot := func(stamp uint64) vclock.Dot { return vclock.Dot{Stamp: stamp, Actor: 1} }
-	h := replica.Horizon{Promised: 20, Recorded: 10}
+	h := replica.Horizon{Closed: 20, Recorded: 10}
 	for _, tt := range []struct {
 		from   replica.Source
 		lo, hi uint64
@@ -26,10 +26,10 @@ func TestJudge(t *testing.T) {
 		{replica.Fresh, 5, 21, false, replica.Reread}, // an old sibling
 		{replica.Fresh, 21, 22, false, replica.Take},  // siblings
 		{replica.Fresh, 10, 10, true, replica.Refuse}, // it would be stored nowhere
-		{replica.WrittenBack, 21, 21, false, replica.Take},
-		{replica.WrittenBack, 20, 20, false, replica.Reread},
-		{replica.WrittenBack, 5, 21, false, replica.Reread},
-		{replica.WrittenBack, 10, 10, true, replica.Ignore},
+		{replica.ReadRepair, 21, 21, false, replica.Take},
+		{replica.ReadRepair, 20, 20, false, replica.Reread},
+		{replica.ReadRepair, 5, 21, false, replica.Reread},
+		{replica.ReadRepair, 10, 10, true, replica.Ignore},
 		{replica.Exchanged, 5, 5, false, replica.Take},
 		{replica.Exchanged, 15, 15, true, replica.Take},
 		{replica.Exchanged, 10, 10, true, replica.Ignore},

@@ -14,26 +14,26 @@ import (
 )
 
 // The search below walks through all states of one key at three owners, with what is
-// decided by the code of this package: Judge, Join, Gone, Read, Forgotten, Heals.
+// decided by the code of this package: Judge, Join, Gone, Read, Forgotten, CanRecover.
 // Messages take any time and any order, so what a search leaves out is only that they are
 // lost, which is a message that never comes.
 
 // searchRules are what may be left out of the rules of the horizon (I5), or of reads
 // (I4), to see that it is missed.
 type searchRules struct {
-	promise   bool // what comes late is refused
-	merge     bool // a round merges before it records
-	newer     bool // also what is newer than its horizon
-	recorded  bool // tombstones are kept until a horizon covers them
-	writeBack bool // a read has what it joined written back before it returns
-	reread    bool // a write-back that comes late is compared with what there is now
+	closes     bool // what comes late is refused
+	merge      bool // a round merges before it records
+	newer      bool // also what is newer than its horizon
+	recorded   bool // tombstones are kept until a horizon covers them
+	readRepair bool // a read has what it joined written back before it returns
+	reread     bool // a read repair that comes late is compared with what there is now
 
 	incomplete bool // an owner that lost data answers no read and takes part in no round
-	yield      bool // the others promise up to what it may have acknowledged
+	yield      bool // the others close up to what it may have acknowledged
 	quorum     bool // it exchanges with enough of the others
 	drop       bool // it loses what they have forgotten
 	again      bool // a read that may have counted it before looks again
-	floor      bool // no horizon passes a hint that was counted
+	closeHints bool // no horizon passes a hint that was counted
 
 	sums sumRules
 }
@@ -57,29 +57,29 @@ func searchRecord(w uint8) replica.Record {
 // A searchState is one key at its owners, what is on its way, and what was promised
 // to callers.
 type searchState struct {
-	holds              [searchOwners]uint8 // the write, 0 for nothing
-	promised, recorded [searchOwners]uint8
-	issued             uint8
-	pending, acks      [searchWrites + 1]uint8 // by write: owners
-	least              uint8                   // the newest write that was acknowledged or read
-	backs              [searchOwners]uint8     // writes on their way back to an owner: a set
-	reading            uint8                   // what a read joined, that waits for its write-back
-	backed             uint8                   // owners that have it
-	step, horizon      uint8                   // of the round; step 0: there is none
-	rounds, reads      uint8
-	purged             bool // the delete was forgotten somewhere
+	holds            [searchOwners]uint8 // the write, 0 for nothing
+	closed, recorded [searchOwners]uint8
+	issued           uint8
+	pending, acks    [searchWrites + 1]uint8 // by write: owners
+	least            uint8                   // the newest write that was acknowledged or read
+	backs            [searchOwners]uint8     // writes on their way back to an owner: a set
+	reading          uint8                   // what a read joined, that waits for its read repair
+	backed           uint8                   // owners that have it
+	step, horizon    uint8                   // of the round; step 0: there is none
+	rounds, reads    uint8
+	purged           bool // the delete was forgotten somewhere
 
 	// Damage: one owner loses its newest record, once.
 	had              [searchOwners]uint8 // sets of writes that its tables may have
 	hurt             uint8               // the owner, from 1; 0: none so far
-	healing, void    bool                // it is incomplete; the round began before
+	recovering, void bool                // it is incomplete; the round began before
 	asOf             uint8               // all that it may have acknowledged
 	yielded, fetched uint8               // owners
 	low              uint8               // the lowest horizon of those that it has fetched from
 
 	// Hints that count, at a fourth node.
-	hints, counted [searchWrites + 1]uint8 // by write: owners
-	hintFloor      uint8
+	hints, sloppy [searchWrites + 1]uint8 // by write: owners
+	hintsClosed   uint8
 
 	sums sumState
 }
@@ -137,11 +137,11 @@ type search struct {
 
 // judge is what owner i does with write w.
 func (s *search) judge(n *searchState, i int, w uint8, from replica.Source) replica.Judgement {
-	h := replica.Horizon{Promised: uint64(n.promised[i]), Recorded: uint64(n.recorded[i])}
+	h := replica.Horizon{Closed: uint64(n.closed[i]), Recorded: uint64(n.recorded[i])}
 	rec := searchRecord(w)
 	j := h.Judge(from, rec.Dot, rec.Dot, rec.Gone(h.Recorded))
 	switch {
-	case !s.rules.promise && from == replica.Fresh, !s.rules.reread && j == replica.Reread:
+	case !s.rules.closes && from == replica.Fresh, !s.rules.reread && j == replica.Reread:
 		return replica.Take
 	}
 	return j
@@ -163,11 +163,11 @@ func (s *search) join(n *searchState, i int, w uint8) {
 }
 
 // lacking reports whether owner i lost data and is not whole again.
-func (n *searchState) lacking(i int) bool { return n.healing && int(n.hurt) == i+1 }
+func (n *searchState) lacking(i int) bool { return n.recovering && int(n.hurt) == i+1 }
 
 // acknowledge notes that write w is at owner i, or in a hint that counts.
 func (n *searchState) acknowledge(w uint8) {
-	if bits.OnesCount8(n.acks[w]|n.counted[w]) >= searchQuorum {
+	if bits.OnesCount8(n.acks[w]|n.sloppy[w]) >= searchQuorum {
 		n.least = max(n.least, w)
 	}
 }
@@ -183,7 +183,7 @@ func (s *search) add(n searchState) {
 		}
 		if w <= n.least {
 			n.acks[w] = 0
-			n.counted[w] &= n.pending[w]
+			n.sloppy[w] &= n.pending[w]
 		}
 	}
 	if n.step == 0 {
@@ -192,7 +192,7 @@ func (s *search) add(n searchState) {
 	if n.hurt != 0 { // once only
 		n.had = [searchOwners]uint8{}
 	}
-	if !n.healing {
+	if !n.recovering {
 		n.asOf, n.yielded, n.fetched, n.low = 0, 0, 0, 0
 	}
 	s.walk.add(n)
@@ -248,8 +248,8 @@ func (s *search) follow(at searchState) {
 			s.hurt(at, i)
 		}
 	}
-	if at.healing {
-		s.heal(at)
+	if at.recovering {
+		s.recoverStep(at)
 	}
 	s.round(at)
 	s.upset(at)
@@ -261,7 +261,7 @@ func (s *search) follow(at searchState) {
 func (s *search) hint(at searchState, i int, w uint8) {
 	if n := at; s.hintable(&n, i, w) {
 		n.hints[w] |= 1 << i
-		n.counted[w] |= 1 << i
+		n.sloppy[w] |= 1 << i
 		n.acknowledge(w)
 		s.add(n)
 	}
@@ -273,12 +273,12 @@ func (s *search) hint(at searchState, i int, w uint8) {
 
 // hintable reports whether the fourth node may keep write w for owner i.
 func (s *search) hintable(n *searchState, i int, w uint8) bool {
-	return s.hints && n.pending[w]>>i&1 == 1 && n.counted[w]>>i&1 == 0 && (w > n.hintFloor || !s.rules.floor)
+	return s.hints && n.pending[w]>>i&1 == 1 && n.sloppy[w]>>i&1 == 0 && (w > n.hintsClosed || !s.rules.closeHints)
 }
 
 func (s *search) handOver(n *searchState, i int, w uint8) {
 	n.hints[w] &^= 1 << i
-	if s.judge(n, i, w, replica.Counted) == replica.Take {
+	if s.judge(n, i, w, replica.SloppyHint) == replica.Take {
 		s.join(n, i, w)
 	}
 }
@@ -292,7 +292,7 @@ func (s *search) hurt(at searchState, i int) {
 		n := at
 		n.holds[i], n.recorded[i] = left, 0
 		n.had[i] &= 1<<(left+1) - 1
-		n.hurt, n.healing, n.void, n.asOf = uint8(i+1), true, n.step > 0, n.issued
+		n.hurt, n.recovering, n.void, n.asOf = uint8(i+1), true, n.step > 0, n.issued
 		n.low = s.writes
 		if s.sums.kept {
 			n.sums.forget(i)
@@ -301,9 +301,9 @@ func (s *search) hurt(at searchState, i int) {
 	}
 }
 
-// heal has the owner that lost data go on by one step: the others promise in turn, it
+// recoverStep has the owner that lost data go on by one step: the others close in turn, it
 // exchanges with them in turn, and is whole.
-func (s *search) heal(at searchState) {
+func (s *search) recoverStep(at searchState) {
 	i := int(at.hurt) - 1
 	// It waits for longer than a read that counts on its answer may take.
 	if s.rules.again && at.backed>>i&1 == 1 {
@@ -311,7 +311,7 @@ func (s *search) heal(at searchState) {
 		at.reads--
 	}
 	enough := func(owners uint8) bool {
-		return replica.Heals(searchOwners, bits.OnesCount8(owners)) || !s.rules.quorum && owners != 0
+		return replica.CanRecover(searchOwners, bits.OnesCount8(owners)) || !s.rules.quorum && owners != 0
 	}
 	for j := range searchOwners {
 		n := at
@@ -321,7 +321,7 @@ func (s *search) heal(at searchState) {
 		case n.yielded&bit == 0:
 			n.yielded |= bit
 			if s.rules.yield {
-				n.promised[j] = max(n.promised[j], n.asOf)
+				n.closed[j] = max(n.closed[j], n.asOf)
 			}
 		case n.fetched&bit == 0 && enough(n.yielded):
 			s.fetch(&n, i, j)
@@ -365,18 +365,18 @@ func (s *search) fetch(n *searchState, i, j int) {
 }
 
 func (n *searchState) whole(i int) {
-	n.recorded[i], n.promised[i], n.healing = n.low, max(n.promised[i], n.asOf), false
+	n.recorded[i], n.closed[i], n.recovering = n.low, max(n.closed[i], n.asOf), false
 }
 
 // settle looks at what comes of a state when faults end, and no client writes: hints are
-// handed over, the owner that lost data heals, all exchange. All then hold the same, and
+// handed over, the owner that lost data recovers, all exchange. All then hold the same, and
 // nothing that was acknowledged is lost or deleted again.
 func (s *search) settle(n searchState) {
 	at := n
 	for i := range searchOwners {
 		for j := range i {
 			if s.hints || s.rules.incomplete && (at.lacking(i) || at.lacking(j)) {
-				continue // a counted hint is not where reads look
+				continue // a sloppy-quorum hint is not where reads look
 			}
 			if _, _, right := s.ask(&at, i, j); !right {
 				return
@@ -390,7 +390,7 @@ func (s *search) settle(n searchState) {
 			}
 		}
 	}
-	if n.healing {
+	if n.recovering {
 		i := int(n.hurt) - 1
 		for j := range searchOwners {
 			if j != i && n.fetched>>j&1 == 0 {
@@ -455,7 +455,7 @@ func (s *search) read(at searchState, i, j int) {
 	}
 	n := at
 	n.reads++
-	if r.Agreed() || !s.rules.writeBack {
+	if r.Agreed() || !s.rules.readRepair {
 		n.least = max(n.least, w)
 		s.add(n)
 		return
@@ -471,7 +471,7 @@ func (s *search) read(at searchState, i, j int) {
 	s.add(n)
 }
 
-// takeBack has owner i take a write that was written back, and the read return once a
+// takeBack has owner i take a write that was read-repaired, and the read return once a
 // quorum has it. One that comes late is taken as another owner has it now.
 func (s *search) takeBack(at searchState, i int, w uint8) {
 	end := func(n searchState, holds bool) {
@@ -485,7 +485,7 @@ func (s *search) takeBack(at searchState, i int, w uint8) {
 		s.add(n)
 	}
 	n := at
-	switch s.judge(&n, i, w, replica.WrittenBack) {
+	switch s.judge(&n, i, w, replica.ReadRepair) {
 	case replica.Take:
 		s.join(&n, i, w)
 		end(n, true)
@@ -504,7 +504,7 @@ func (s *search) takeBack(at searchState, i int, w uint8) {
 }
 
 // round has a round go on by one step. Its driver goes from owner to owner: each
-// promises, then each merges what every other has, then each records. The driver's own code
+// closes, then each merges what every other has, then each records. The driver's own code
 // goes through its steps in TestSimRoundCrashes.
 func (s *search) round(at searchState) {
 	const merges = searchOwners * (searchOwners - 1)
@@ -514,24 +514,24 @@ func (s *search) round(at searchState) {
 		s.add(n)
 	}
 	// An owner that lost data since the round began ends it.
-	out := func(i int) bool { return s.rules.incomplete && int(n.hurt) == i+1 && (n.healing || n.void) }
+	out := func(i int) bool { return s.rules.incomplete && int(n.hurt) == i+1 && (n.recovering || n.void) }
 	switch k := int(at.step) - 1; {
 	case k < 0 && (at.rounds == s.rounds || at.issued == 0):
 		return
 	case k < 0:
 		n.rounds++
 		n.horizon = at.issued
-		for w := n.horizon; w > 0 && s.rules.floor; w-- {
+		for w := n.horizon; w > 0 && s.rules.closeHints; w-- {
 			if n.hints[w] != 0 {
 				n.horizon = w - 1
 			}
 		}
-		n.hintFloor = max(n.hintFloor, n.horizon)
+		n.hintsClosed = max(n.hintsClosed, n.horizon)
 	case k < searchOwners && out(k):
 		end()
 		return
 	case k < searchOwners:
-		n.promised[k] = max(n.promised[k], n.horizon)
+		n.closed[k] = max(n.closed[k], n.horizon)
 		if !s.rules.sums.merged {
 			n.sums.unknown[k] = false
 		}
@@ -542,13 +542,13 @@ func (s *search) round(at searchState) {
 			end()
 			return
 		}
-		if s.sumsEqual(&n, i, j) {
+		if s.checksumsEqual(&n, i, j) {
 			skipped := n
 			skipped.step++
 			s.add(skipped) // and it may merge all the same: after a duplicate, or with an older peer
 		}
-		floor := min(n.recorded[i], n.recorded[j]) // what is behind it on both sides is left out
-		compared := func(w uint8) bool { return floor < w && (w <= n.horizon || s.rules.newer) }
+		lowest := min(n.recorded[i], n.recorded[j]) // what is behind it on both sides is left out
+		compared := func(w uint8) bool { return lowest < w && (w <= n.horizon || s.rules.newer) }
 		if w := n.holds[j]; s.rules.merge && (compared(w) || compared(n.holds[i])) && s.judge(&n, i, w, replica.Exchanged) == replica.Take {
 			s.join(&n, i, w)
 		}
@@ -559,7 +559,7 @@ func (s *search) round(at searchState) {
 			return
 		}
 		n.recorded[i] = max(n.recorded[i], n.horizon)
-		s.recordSums(&n, i)
+		s.recordChecksums(&n, i)
 	}
 	if n.step = (n.step + 1) % (2*searchOwners + merges + 1); n.step == 0 {
 		n.void = false
@@ -567,7 +567,7 @@ func (s *search) round(at searchState) {
 	s.add(n)
 }
 
-// TestSearchDamage: nor when an owner loses data and heals, or hints count; nothing that
+// TestSearchDamage: nor when an owner loses data and recovers, or hints count; nothing that
 // was acknowledged is lost, nothing deleted comes back, and all agree at rest (I1, I3, I5).
 // A put and a delete, a round, and beside damage a read that repairs. Under
 // KVSTORE_TORTURE=1 any owner may lose data, else the first.
@@ -582,12 +582,12 @@ func TestSearchDamage(t *testing.T) {
 	}{
 		{"damage", true, true, false, 1, func(*searchRules) {}},
 		{"incomplete owners take part", false, true, false, 0, func(r *searchRules) { r.incomplete = false }},
-		{"the others do not promise", false, true, false, 0, func(r *searchRules) { r.yield = false }},
+		{"the others do not close", false, true, false, 0, func(r *searchRules) { r.yield = false }},
 		{"one other owner is enough", false, true, false, 0, func(r *searchRules) { r.quorum = false }},
 		{"what was forgotten stays", false, true, false, 0, func(r *searchRules) { r.drop = false }},
 		{"a read counts on what was lost", false, true, false, 1, func(r *searchRules) { r.again = false }},
 		{"hints", true, false, true, 0, func(*searchRules) {}},
-		{"horizons pass hints", false, false, true, 0, func(r *searchRules) { r.floor = false }},
+		{"horizons pass hints", false, false, true, 0, func(r *searchRules) { r.closeHints = false }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := search{rules: allRules, writes: 2, rounds: 1, reads: tt.reads, damage: tt.damage, hints: tt.hints}
@@ -616,11 +616,11 @@ func TestSearchHorizon(t *testing.T) {
 	}{
 		{"all rules", true, 2, 1, 2, func(*searchRules) {}},
 		{"all rules, another put", true, 3, 2, 1, func(*searchRules) {}},
-		{"no promise", false, 2, 1, 1, func(r *searchRules) { r.promise = false }},
+		{"no closed timestamp", false, 2, 1, 1, func(r *searchRules) { r.closes = false }},
 		{"no merge", false, 2, 1, 1, func(r *searchRules) { r.merge = false }},
 		{"no merge of what is newer", false, 3, 2, 1, func(r *searchRules) { r.newer = false }},
 		{"no horizon", false, 2, 0, 1, func(r *searchRules) { r.recorded = false }},
-		{"no write-back", false, 2, 0, 2, func(r *searchRules) { r.writeBack = false }},
+		{"no read repair", false, 2, 0, 2, func(r *searchRules) { r.readRepair = false }},
 		{"no second look", false, 2, 1, 2, func(r *searchRules) { r.reread = false }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

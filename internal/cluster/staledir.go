@@ -6,7 +6,7 @@ import (
 )
 
 // This file detects a stale data directory, such as a restored disk snapshot, which may hold values that the other
-// nodes have deleted and purged (rule: older-copy).
+// nodes have deleted and purged (rule: stale-directory).
 //
 // Tombstones up to time T are purged only after every owner has recorded on disk that it accepts no more writes at
 // or below T. T then becomes the partition's GC horizon. If a peer's horizon is later than what this node has
@@ -36,25 +36,25 @@ func (c *clockMonitor) appendGCHorizons(reply []byte, uid uint64) []byte {
 		horizons[p] = proven[p]
 	}
 	reply = append(reply, encodeUint64s(boolToUint64(c.cluster.store.Self.FromBackup))...)
-	for _, run := range replica.FloorRuns(horizons) {
-		reply = append(reply, encodeUint64s(uint64(run.Count), run.Floor.Stamp)...)
+	for _, run := range replica.HorizonRuns(horizons) {
+		reply = append(reply, encodeUint64s(uint64(run.Count), run.Horizon.Stamp)...)
 	}
 	return reply
 }
 
 // decodeGCHorizons decodes the run-length encoded GC horizons that appendGCHorizons wrote. It returns nil if b is
 // empty.
-func decodeGCHorizons(b []byte) (runs []replica.FloorRun, fromBackup bool) {
+func decodeGCHorizons(b []byte) (runs []replica.HorizonRun, fromBackup bool) {
 	fromBackup = uint64At(b, 0) != 0
-	for b = b[min(len(b), 8):]; len(b) >= 16 && len(runs) < replica.MaxFloors; b = b[16:] {
-		count := uint32(min(uint64At(b, 0), replica.MaxFloors))
-		runs = append(runs, replica.FloorRun{Count: count, Floor: vclock.Dot{Stamp: uint64At(b, 1)}})
+	for b = b[min(len(b), 8):]; len(b) >= 16 && len(runs) < replica.MaxHorizonRuns; b = b[16:] {
+		count := uint32(min(uint64At(b, 0), replica.MaxHorizonRuns))
+		runs = append(runs, replica.HorizonRun{Count: count, Horizon: vclock.Dot{Stamp: uint64At(b, 1)}})
 	}
 	return runs, fromBackup
 }
 
 // needsGCHorizonsFrom reports whether to ask member id how far it has purged tombstones. This node asks each member
-// once per start, to check that its own data directory is not an old copy.
+// once per start, to check that its own data directory is not a stale copy.
 func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -62,7 +62,7 @@ func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 }
 
 // repliesAwaitingStaleDirCheck returns the peers' clock readings that carry unchecked tombstone GC horizons.
-// Checking these horizons shows whether the local data directory is an old copy.
+// Checking these horizons shows whether the local data directory is a stale copy.
 func (c *clockMonitor) repliesAwaitingStaleDirCheck() (byNodeID map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -77,7 +77,7 @@ func (c *clockMonitor) repliesAwaitingStaleDirCheck() (byNodeID map[string]clock
 	return byNodeID
 }
 
-// detectStaleDirectory checks whether the local data directory is an old copy, by comparing its tombstone GC
+// detectStaleDirectory checks whether the local data directory is a stale copy, by comparing its tombstone GC
 // progress with the peers'. If so, it marks the directory as stale. Peers with a newer membership epoch are
 // compared later, once this node knows which partitions it still owns.
 func (c *clockMonitor) detectStaleDirectory() {
@@ -107,7 +107,7 @@ func (c *clockMonitor) staleDirReason(v *View, uid uint64, r *clockReading) stri
 	unchanged := v.Ring.Select(func(p int) bool { return v.Ring.Changed(p) <= r.epoch })
 	partitions := v.PartitionsSharedWith(uid).Intersect(unchanged).Without(c.cluster.store.Damage.IncompletePartitions())
 	switch {
-	case c.cluster.store.Horizons.IsStaleComparedToPeer(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
+	case c.cluster.store.Horizons.IsStaleComparedToPeer(partitions, replica.Horizons(r.horizons, v.Ring.Partitions())):
 		return "another owner's horizon is above what this node has promised"
 	case c.cluster.store.Self.FromBackup && !r.fromBackup && !c.cluster.IsDataDirConfirmedCurrent() &&
 		partitions.Len() > 0 && v.Ring.Replicated():

@@ -115,7 +115,7 @@ func TestIncompleteOwnerDoesNotVote(t *testing.T) {
 	require.NoError(t, underBallot(s, replica.Fresh))
 	require.NoError(t, s.Damage.MarkStaleDirectory("a test says so"))
 	require.Equal(t, errs.Damaged, underBallot(s, replica.Fresh))
-	require.NoError(t, underBallot(s, replica.WrittenBack))
+	require.NoError(t, underBallot(s, replica.ReadRepair))
 }
 
 // TestChangesDrain: an epoch or a closed timestamp is in force only when all that was accepted before
@@ -192,9 +192,9 @@ func TestKeysRewrite(t *testing.T) {
 	}
 }
 
-// TestFailedHeal: a heal whose end cannot be saved leaves no horizon behind. With one, the
+// TestFailedRecovery: a recovery whose end cannot be saved leaves no horizon behind. With one, the
 // next attempt could not delete what the other owners have purged.
-func TestFailedHeal(t *testing.T) {
+func TestFailedRecovery(t *testing.T) {
 	s := open(t)
 	enter(t, s, "abc")
 	require.NoError(t, s.Damage.MarkStaleDirectory("a test"))

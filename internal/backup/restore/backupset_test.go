@@ -260,7 +260,7 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 			require.NoError(c.T, c.Node(0).Delete(ctx, fmt.Sprint("gone", i)))
 		}
 		time.Sleep(sim.TwoRounds)
-		if policy == kvstore.SyncAlways { // a lazy log keeps them longer; there the copies must not pool
+		if policy == kvstore.SyncAlways { // an asynchronous log keeps them longer; there the copies must not pool
 			require.Zero(c.T, sim.CompactAndCountTombstones(c))
 		}
 		backups = append(backups, s.take(1), s.take(2))
@@ -279,7 +279,7 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 			for i := range backups {
 				c.Restart(i)
 			}
-			for i := range 3 { // or one would heal from those that are not exposed yet
+			for i := range 3 { // or one would recover from those that are not exposed yet
 				c.Cut(i, (i+1)%3)
 				c.Cut((i+1)%3, i)
 			}

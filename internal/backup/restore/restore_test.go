@@ -168,7 +168,7 @@ func TestRestorePurged(t *testing.T) {
 	})
 }
 
-// TestRestoreHintsAndParts: a write that is only a counted hint is restored. Partitions
+// TestRestoreHintsAndParts: a write that is only a sloppy-quorum hint is restored. Partitions
 // without an owner need AllowPartial; a copy from before a join does not stand in for one.
 func TestRestoreHintsAndParts(t *testing.T) {
 	o := &kvtest.Options{Stopped: true, Configure: func(_ int, o *kvstore.Options) { o.N, o.SloppyQuorum = 2, true }}
@@ -203,9 +203,9 @@ func TestRestoreHintsAndParts(t *testing.T) {
 // No other backup could add anything to that of a one-node cluster, even if a crash has lost unsynced writes.
 func TestRestoreOfLoneNodeIsComplete(t *testing.T) {
 	for name, configure := range map[string]func(int, *kvstore.Options){
-		"default":   nil,
-		"sloppy":    func(_ int, o *kvstore.Options) { o.SloppyQuorum = true },
-		"lazy sync": func(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncNever },
+		"default":    nil,
+		"sloppy":     func(_ int, o *kvstore.Options) { o.SloppyQuorum = true },
+		"async sync": func(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncNever },
 	} {
 		t.Run(name, func(t *testing.T) {
 			withShelf(t, &kvtest.Options{Nodes: 1, Configure: configure}, func(c *kvtest.Cluster, s *shelf) {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -53,7 +54,7 @@ func TestSimWrongClockAtBootLeavesNoTrace(t *testing.T) {
 					}
 					time.Sleep(10 * time.Second)
 					c.Skew(1, 0)
-					sim.WaitUntil(c, time.Minute, "the node heals", well)
+					sim.WaitUntil(c, time.Minute, "the node recovers", well)
 					require.Less(t, probe.ClockUpperBound(c.Node(1).DB()),
 						probe.Store(c.Node(0).DB()).Clock.TimestampAtNowPlus(time.Minute))
 				})
@@ -134,5 +135,5 @@ func TestSimStartBesideOneFastClock(t *testing.T) {
 
 func TestSimBootClockDefences(t *testing.T) {
 	sim.SkipUnlessRulesCanBeDisabled(t)
-	launch.RequireTestFailsWithoutRule(t, "ComparedClock", "TestSimWrongClockAtBootLeavesNoTrace")
+	launch.RequireTestFailsWithoutRule(t, defences.ComparedClock, "TestSimWrongClockAtBootLeavesNoTrace")
 }

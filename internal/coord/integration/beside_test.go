@@ -26,7 +26,7 @@ import (
 // TestSimOtherKeysOvertakeNoWrite: while a write is on its way, the owners put newer writes of other keys into
 // the table that has the key's old value.
 func TestSimOtherKeysOvertakeNoWrite(t *testing.T) {
-	for name, sync := range map[string]kvstore.SyncPolicy{"synced": kvstore.SyncAlways, "lazy": kvstore.SyncEvery(time.Second)} {
+	for name, sync := range map[string]kvstore.SyncPolicy{"synced": kvstore.SyncAlways, "async": kvstore.SyncEvery(time.Second)} {
 		t.Run(name, func(t *testing.T) {
 			o := regions(40 * time.Millisecond)
 			o.Configure = func(_ int, o *kvstore.Options) { o.Sync = sync }
@@ -76,7 +76,7 @@ func TestSimLosingBallotKeepsLowWrites(t *testing.T) {
 	}{
 		"a change":  {add, func(node *kvstore.DB, key string) { _ = add(node, key, kvstore.Quorum) }},
 		"a Touch":   {add, func(node *kvstore.DB, key string) { _ = node.Touch(ctx, key, time.Hour) }},
-		"a seal":    {putBeside, func(node *kvstore.DB, key string) { _, _ = node.Get(ctx, key, kvstore.Strong) }},
+		"a no-op":   {putBeside, func(node *kvstore.DB, key string) { _, _ = node.Get(ctx, key, kvstore.Strong) }},
 		"its state": {add, func(node *kvstore.DB, key string) { _, _ = node.Update(ctx, key, keep) }},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -138,7 +138,7 @@ func TestSimChosenBallotReplacesLowChanges(t *testing.T) {
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
 	sim.RunWhenReady(t, &o, func(t *testing.T, c *kvtest.Cluster) {
 		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.One))
-		promise(t, c, "key", 0, 1, 2) // so the owners' answers are not firm
+		promise(t, c, "key", 0, 1, 2) // so the owners' answers are contested
 		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.TTL(time.Second)))
 		it, err := db(c, 1).Get(ctx, "key")
 		require.NoError(t, err)
@@ -285,7 +285,8 @@ func TestSimLowChangesFailNoOthers(t *testing.T) {
 }
 
 // TestSimDistantChangesAreSeldomInDoubt: each node makes changes at a majority and at One. A change is in doubt if
-// its ballot is outbid, and one at One then merges the receipts away. So leases must outlast the queues at other owners.
+// its ballot is preempted, and one at One then merges the receipts away. So leases must outlast the queues at other
+// owners.
 func TestSimDistantChangesAreSeldomInDoubt(t *testing.T) {
 	o := regions(150 * time.Millisecond)
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
@@ -314,8 +315,9 @@ func TestSimDistantChangesAreSeldomInDoubt(t *testing.T) {
 	})
 }
 
-// TestSimSealAsksEveryLiveOwner: promises that were never used push a seal above a write that only the third owner has.
-func TestSimSealAsksEveryLiveOwner(t *testing.T) {
+// TestSimNoOpAsksEveryLiveOwner: promises that were never used push a no-op above a write that only the third owner
+// has.
+func TestSimNoOpAsksEveryLiveOwner(t *testing.T) {
 	o := &kvtest.Options{Distance: func(a, b int) time.Duration { return time.Duration(a/2+b/2) * 30 * time.Millisecond }}
 	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "old", kvstore.All)
@@ -360,8 +362,8 @@ func TestSimFindingNothingKeepsLowChanges(t *testing.T) {
 	}
 }
 
-// TestSimLowCausalWriteWaitsForASeal: a distant Strong get seals a value while a write at One replaces it.
-func TestSimLowCausalWriteWaitsForASeal(t *testing.T) {
+// TestSimLowCausalWriteWaitsForANoOp: a distant Strong get re-proposes a value while a write at One replaces it.
+func TestSimLowCausalWriteWaitsForANoOp(t *testing.T) {
 	const distance = 110 * time.Millisecond
 	o := regions(distance)
 	o.Nodes = 2
@@ -370,7 +372,7 @@ func TestSimLowCausalWriteWaitsForASeal(t *testing.T) {
 			key := after.String()
 			old, err := db(c, 1).Put(ctx, key, []byte("old"), kvstore.Replaces(kvstore.Version{}))
 			require.NoError(t, err)
-			promise(t, c, key, 0, 1) // so the owners' answers are not firm
+			promise(t, c, key, 0, 1) // so the owners' answers are contested
 			together(2, func(i int) {
 				var err error
 				if i == 0 {

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
@@ -84,7 +85,7 @@ func TestBatches(t *testing.T) {
 			value[0] = '?' // copied
 		}
 		require.Equal(t, 300, b.Len())
-		restamps, before := dbs[round%3].Metrics().Restamps, served(dbs)
+		raisedTimestamps, before := dbs[round%3].Metrics().Restamps, served(dbs)
 		require.NoError(t, dbs[round%3].Apply(ctx, &b, kvstore.All)) // nothing is on its way when messages are counted
 		for i, n := range served(dbs) {
 			want := before[i] + 1
@@ -93,7 +94,7 @@ func TestBatches(t *testing.T) {
 			}
 			require.Equal(t, want, n, "messages to node %d", i)
 		}
-		require.Equal(t, restamps, dbs[round%3].Metrics().Restamps, "none was sent again")
+		require.Equal(t, raisedTimestamps, dbs[round%3].Metrics().Restamps, "none was sent again")
 		var keys []string
 		for i := range 500 {
 			keys = append(keys, fmt.Sprint("key", (i*7)%500))
@@ -378,7 +379,7 @@ func TestOptionsCostNothing(t *testing.T) {
 // TestSimBatchOutcome: a write of a batch that an owner has stored under an earlier stamp is
 // Unknown, not NotApplied, when the time is over before it can be sent again.
 func TestSimBatchOutcome(t *testing.T) {
-	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, defences.Hints)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()

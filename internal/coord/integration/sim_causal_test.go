@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -74,10 +75,10 @@ func TestSimCausalMixed(t *testing.T) {
 // are ahead; a causal one that begins afterwards at a third node, which has not
 // heard of it, is not lost below it.
 func TestSimCausalNotShadowed(t *testing.T) {
-	for _, restamp := range []bool{true, false} {
-		t.Run(fmt.Sprint("restamp ", restamp), func(t *testing.T) {
-			if !restamp {
-				sim.DisableRule(t, "Restamp")
+	for _, raiseTimestamp := range []bool{true, false} {
+		t.Run(fmt.Sprint("raise timestamp ", raiseTimestamp), func(t *testing.T) {
+			if !raiseTimestamp {
+				sim.DisableRule(t, defences.RaiseTimestamp)
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
@@ -92,7 +93,7 @@ func TestSimCausalNotShadowed(t *testing.T) {
 				_, err := c.Node(0).Put(ctx, "k", check.NewTestValue("k", 2, 80), kvstore.Replaces(kvstore.Version{}))
 				require.NoError(c.T, err)
 				broken := len(c.Violations()) > 0
-				require.Equal(c.T, !restamp, broken)
+				require.Equal(c.T, !raiseTimestamp, broken)
 			})
 		})
 	}
@@ -200,7 +201,7 @@ func TestSimTooManySiblings(t *testing.T) {
 
 // TestSimCounterReuse is kv679: a node that coordinated causal writes loses some of
 // them: what its disk had not synced, the last records of its log, a table, a block of
-// one, or all since an older copy of its directory. What it writes afterwards with no
+// one, or all since a stale copy of its directory. What it writes afterwards with no
 // version, an old one or a fresh one, before anything is repaired, hides nothing that was
 // acknowledged: also if the node does not know that it lost something. With the actor of
 // its former life it does then; what the engine misses it does not take for nothing, so
@@ -229,7 +230,7 @@ func TestSimCounterReuse(t *testing.T) {
 			name, off := find(c, 1, check.NewTestValue("k", 1, 80))
 			erase(c, 1, name, off&^4095, 4096)
 		}},
-		{"all since an older copy", kvstore.SyncAlways, false, func(c *kvtest.Cluster, old *vfs.Mem) { c.PutDisk(1, old) }},
+		{"all since a stale copy", kvstore.SyncAlways, false, func(c *kvtest.Cluster, old *vfs.Mem) { c.PutDisk(1, old) }},
 	} {
 		for _, tt := range []struct {
 			name           string
@@ -237,12 +238,12 @@ func TestSimCounterReuse(t *testing.T) {
 		}{{"all defences", true, true}, {"fresh actors alone", true, false}, {"none", false, false}} {
 			t.Run(loss.name+", "+tt.name, func(t *testing.T) {
 				if !tt.backups {
-					sim.DisableRule(t, "DoubtUnsynced")
-					sim.DisableRule(t, "OldCopy")
-					sim.DisableRule(t, "Incomplete")
+					sim.DisableRule(t, defences.DoubtUnsynced)
+					sim.DisableRule(t, defences.StaleDirectory)
+					sim.DisableRule(t, defences.Incomplete)
 				}
 				if !tt.fresh {
-					sim.DisableRule(t, "FreshActors")
+					sim.DisableRule(t, defences.FreshActors)
 				}
 				broken := 0
 				for seed := uint64(1); seed <= 12; seed++ {
@@ -324,7 +325,7 @@ func TestSimCausalNoSpace(t *testing.T) {
 	for _, first := range []bool{true, false} {
 		t.Run(fmt.Sprint("stored before it is sent ", first), func(t *testing.T) {
 			if !first {
-				sim.DisableRule(t, "SyncFirst")
+				sim.DisableRule(t, defences.SyncFirst)
 			}
 			var s sim.FaultyDisk
 			sim.Run(t, 1, &kvtest.Options{Configure: s.ConfigureNode(1)}, func(c *kvtest.Cluster) {
@@ -362,7 +363,7 @@ func TestSimCausalTurns(t *testing.T) {
 	for _, turns := range []bool{true, false} {
 		t.Run(fmt.Sprint("one after the other ", turns), func(t *testing.T) {
 			if !turns {
-				sim.DisableRule(t, "KeyLocks")
+				sim.DisableRule(t, defences.KeyLocks)
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()

@@ -17,6 +17,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -86,7 +87,7 @@ func TestSimCounterWithout(t *testing.T) {
 	t.Run("turns", func(t *testing.T) {
 		for _, locks := range []bool{true, false} {
 			if !locks {
-				sim.DisableRule(t, "KeyLocks")
+				sim.DisableRule(t, defences.KeyLocks)
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
@@ -430,7 +431,7 @@ func TestSimCountsTakenOver(t *testing.T) {
 	})
 }
 
-// TestSimCountsTakenOverLate: an owner loses its newest count, as its disk is an older copy, and
+// TestSimCountsTakenOverLate: an owner loses its newest count, as its disk is a stale copy, and
 // gets well while the one is away that is to take over what its former life counted. That one
 // hears late of the lost count, from a hint, and does not count twice what came before it.
 func TestSimCountsTakenOverLate(t *testing.T) {

@@ -18,12 +18,12 @@ import (
 )
 
 // crashWithKeysOnDisk stores keys in tables that no cache holds, and has some nodes crash before a horizon passes
-// them. The answers of those nodes are then not firm.
+// them. The answers of those nodes are then contested.
 func crashWithKeysOnDisk(t *testing.T, c *kvtest.Cluster, keys int, crashing ...int) {
 	for i := range keys {
 		put(t, db(c, 0), fmt.Sprint(i), string(make([]byte, 3000)), kvstore.All)
 	}
-	for _, i := range crashing { // A node that has never promised a ballot stays firm.
+	for _, i := range crashing { // A node that has never promised a ballot stays uncontested.
 		put(t, db(c, i), fmt.Sprint("strong", i), "value", kvstore.IfAbsent, kvstore.All)
 	}
 	sim.Flush(c, 0, 1, 2)
@@ -32,11 +32,11 @@ func crashWithKeysOnDisk(t *testing.T, c *kvtest.Cluster, keys int, crashing ...
 		c.Restart(i)
 	}
 	c.Ready()
-	time.Sleep(3 * time.Second) // The blanket promises lie ahead of the time at first.
+	time.Sleep(3 * time.Second) // The range promises lie ahead of the time at first.
 }
 
-// TestSimSlowOthersAreAwaited: one owner is not firm, and all disks are slow. Reads wait for the two firm owners, since
-// a seal for each would load the disks further.
+// TestSimSlowOthersAreAwaited: one owner is contested, and all disks are slow. Reads wait for the two uncontested
+// owners, since a no-op for each would load the disks further.
 func TestSimSlowOthersAreAwaited(t *testing.T) {
 	const keys = 20
 	var readTime atomic.Int64
@@ -53,7 +53,8 @@ func TestSimSlowOthersAreAwaited(t *testing.T) {
 	})
 }
 
-// TestSimFrozenOtherIsNotAwaited: although all owners have lately been slow, a read takes a ballot soon if a firm one stands still.
+// TestSimFrozenOtherIsNotAwaited: although all owners have lately been slow, a read takes a ballot soon if an
+// uncontested one stands still.
 func TestSimFrozenOtherIsNotAwaited(t *testing.T) {
 	const keys = 8
 	var readTime atomic.Int64
@@ -74,9 +75,9 @@ func TestSimFrozenOtherIsNotAwaited(t *testing.T) {
 	})
 }
 
-// TestSimSealsLeaveTheDiskToTheLog: an owner compares each seal with its own copy. Where seals come faster than it can
-// read, its log does not wait behind all those reads.
-func TestSimSealsLeaveTheDiskToTheLog(t *testing.T) {
+// TestSimNoOpsLeaveTheDiskToTheLog: an owner compares each no-op with its own copy. Where no-ops come faster than it
+// can read, its log does not wait behind all those reads.
+func TestSimNoOpsLeaveTheDiskToTheLog(t *testing.T) {
 	const keys, iops = 300, 30
 	var disk sim.ThrottledDisk
 	throttled := func(i int, o *kvstore.Options) {

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -169,7 +170,7 @@ func TestSimSlowOwner(t *testing.T) {
 	before, slow := run(t)
 	require.LessOrEqual(t, slow, 2*before)
 	t.Run("without the rule", func(t *testing.T) {
-		sim.DisableRule(t, "SlowLast")
+		sim.DisableRule(t, defences.SlowLast)
 		before, slow := run(t)
 		require.Greater(t, slow, 2*before)
 	})
@@ -192,7 +193,7 @@ func degraded(c *kvtest.Cluster, n *kvtest.Node) (ids []string) {
 // twice, and where all are slow that happens twice at most.
 func TestSimScanHungOwner(t *testing.T) {
 	// Owners with equal checksums would not read their disks.
-	sim.DisableRule(t, "EqualReads")
+	sim.DisableRule(t, defences.EqualReads)
 	const keys = 5000 // several pages
 	var delays [3]atomic.Int64
 	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) { sim.DelayTableReads(o, &delays[i]) }}
@@ -236,12 +237,12 @@ func putAtOne(c *kvtest.Cluster, n int) time.Duration {
 	return c.Now() - began
 }
 
-func syncLazily(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncEvery(time.Second) }
+func asyncPolicy(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncEvery(time.Second) }
 
 // TestSimAhead: writes at One that outrun the other owners slow their caller, and leave no hints.
 func TestSimAhead(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	sim.Run(t, 1, &kvtest.Options{Configure: syncLazily}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Configure: asyncPolicy}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		putAtOne(c, 1) // the first waits for the disk
 		c.Settle()
@@ -255,7 +256,7 @@ func TestSimAhead(t *testing.T) {
 
 // TestSimAheadOfSilentOwners: they hold the caller up once, and briefly.
 func TestSimAheadOfSilentOwners(t *testing.T) {
-	sim.Run(t, 1, &kvtest.Options{Configure: syncLazily}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Configure: asyncPolicy}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		putAtOne(c, 1) // the first waits for the disk
 		c.Settle()
@@ -270,7 +271,7 @@ func TestSimAheadOfSilentOwners(t *testing.T) {
 // TestSimAheadOfFarOwners: other data centres hold nobody up.
 func TestSimAheadOfFarOwners(t *testing.T) {
 	apart := func(i int, o *kvstore.Options) {
-		syncLazily(i, o)
+		asyncPolicy(i, o)
 		o.DataCenter = fmt.Sprint("centre", i)
 	}
 	sim.Run(t, 1, &kvtest.Options{Configure: apart}, func(c *kvtest.Cluster) {
@@ -281,9 +282,9 @@ func TestSimAheadOfFarOwners(t *testing.T) {
 	})
 }
 
-// TestSimLazyOwnerHangs: an owner that confirms writes without waiting for its log stops that
+// TestSimAsyncOwnerHangs: an owner that confirms writes without waiting for its log stops that
 // soon after its disk does.
-func TestSimLazyOwnerHangs(t *testing.T) {
+func TestSimAsyncOwnerHangs(t *testing.T) {
 	every := func(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncEvery(50 * time.Millisecond) }
 	kvtest.Run(t, 1, &kvtest.Options{Configure: every}, func(c *kvtest.Cluster) {
 		c.Ready()

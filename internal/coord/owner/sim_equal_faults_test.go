@@ -178,12 +178,12 @@ func countEqualPairs(c *kvtest.Cluster) (pairs int) {
 		for _, n := range c.Running() {
 			own := &copyOfKey{store: probe.Store(n.DB())}
 			own.sum.Cover(ring.Token(coldKey(i)), ring.Token(coldKey(i)))
-			if !own.store.Sums.Take(&own.sum) {
+			if !own.store.Checksums.Take(&own.sum) {
 				continue
 			}
 			var err error
 			own.record, err = own.store.Read([]byte(coldKey(i)))
-			if err != nil || !own.store.Sums.IsCurrent(&own.sum, 0) {
+			if err != nil || !own.store.Checksums.IsCurrent(&own.sum, 0) {
 				continue
 			}
 			for _, other := range copies {
@@ -219,7 +219,7 @@ func TestSimNoFalseEqual(t *testing.T) {
 			_ = probe.Scrub(c.Node(0).DB())
 		},
 		"rebuild": func(c *kvtest.Cluster) { sim.RestartWithEmptyDisk(c, 0) },
-		"older copy": func(c *kvtest.Cluster) {
+		"stale directory": func(c *kvtest.Cluster) {
 			require.NoError(c.T, c.Node(0).DB().Backup(c.T.Context(), "/copy"))
 			putColdKeys(c, 0, "new", kvstore.All)
 			c.Stop(0)

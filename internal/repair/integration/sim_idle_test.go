@@ -44,9 +44,9 @@ func TestSimIdleWritesNothing(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const data = 1 << 20
 	for name, set := range map[string]func(*kvstore.Options){
-		"plain":           func(*kvstore.Options) {},
-		"causal and lazy": func(o *kvstore.Options) { o.Conflicts, o.Sync = kvstore.KeepSiblings, kvstore.SyncEvery(time.Second) },
-		"sloppy":          func(o *kvstore.Options) { o.SloppyQuorum = true },
+		"plain":            func(*kvstore.Options) {},
+		"causal and async": func(o *kvstore.Options) { o.Conflicts, o.Sync = kvstore.KeepSiblings, kvstore.SyncEvery(time.Second) },
+		"sloppy":           func(o *kvstore.Options) { o.SloppyQuorum = true },
 	} {
 		t.Run(name, func(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: func(_ int, o *kvstore.Options) { set(o) }}, func(c *kvtest.Cluster) {
@@ -81,11 +81,11 @@ func TestSimIdleOutdatesCopies(t *testing.T) {
 		for i := range 3 {
 			require.NoError(c.T, c.Node(i).Delete(ctx, fmt.Sprint("key", i)))
 			s := probe.Store(c.Node(i).DB())
-			for written := s.Clock.Last(); s.Horizons.ForPartition(0).Promised < written; {
+			for written := s.Clock.Last(); s.Horizons.ForPartition(0).Closed < written; {
 				require.Less(c.T, c.Now(), 10*time.Minute)
 				time.Sleep(10 * time.Millisecond)
 			}
-			first := s.Horizons.ForPartition(0).Promised
+			first := s.Horizons.ForPartition(0).Closed
 			time.Sleep(40 * time.Second)
 			require.Greater(c.T, s.Horizons.ForPartition(0).Recorded, first)
 		}

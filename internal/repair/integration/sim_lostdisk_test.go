@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -199,7 +200,7 @@ func TestSimLostDiskFound(t *testing.T) {
 	})
 }
 
-// TestSimLostDiskHints: what was kept for the node that lost its disk, counted hints too,
+// TestSimLostDiskHints: what was kept for the node that lost its disk, sloppy-quorum hints too,
 // reaches the one that took its place.
 func TestSimLostDiskHints(t *testing.T) {
 	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
@@ -382,7 +383,7 @@ func TestSimLostDiskApart(t *testing.T) {
 		}
 		time.Sleep(sim.TwoRounds)
 		for _, key := range keys {
-			require.Greater(c.T, probe.HorizonOf(c.Node(0).DB(), key).Recorded, probe.HorizonOf(c.Node(7).DB(), key).Promised)
+			require.Greater(c.T, probe.HorizonOf(c.Node(0).DB(), key).Recorded, probe.HorizonOf(c.Node(7).DB(), key).Closed)
 		}
 		c.Crash(2) // nobody's node any more
 		c.Heal()
@@ -391,7 +392,7 @@ func TestSimLostDiskApart(t *testing.T) {
 		for _, key := range keys {
 			h := probe.HorizonOf(c.Node(7).DB(), key)
 			require.NotZero(c.T, h.Recorded)
-			require.LessOrEqual(c.T, h.Recorded, h.Promised)
+			require.LessOrEqual(c.T, h.Recorded, h.Closed)
 			_, err := c.Node(7).Get(ctx, key, kvstore.All)
 			require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 		}
@@ -482,9 +483,9 @@ func TestSimLostDiskMoved(t *testing.T) {
 	})
 }
 
-// TestSimFill: a lost disk comes back as tables, without a lookup of any record, and quickly although
+// TestSimRebuild: a lost disk comes back as tables, without a lookup of any record, and quickly although
 // clients keep the other owners busy.
-func TestSimFill(t *testing.T) {
+func TestSimRebuild(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		const keys = 5000
@@ -511,7 +512,7 @@ func TestSimFill(t *testing.T) {
 		for range probe.Store(c.Node(2).DB()).Engine().ScanAbove(0, 1<<63, probe.Store(c.Node(2).DB()).Horizons.HorizonAsDot(0)) {
 			scanned++
 		}
-		require.Less(c.T, scanned, 100, "the next round reads the tables of the fill")
+		require.Less(c.T, scanned, 100, "the next round reads the tables of the rebuild")
 		time.Sleep(time.Minute)
 		sim.RequireSameRecords(c, 0, 2)
 	})
@@ -525,7 +526,7 @@ func deleteAndPurge(c *kvtest.Cluster, keys int) {
 	}
 	sim.Flush(c, 0, 1, 2)
 	time.Sleep(sim.TwoRounds)
-	for i := range c.Nodes() { // a lazy log keeps what was flushed from being purged
+	for i := range c.Nodes() { // an asynchronous log keeps what was flushed from being purged
 		c.Stop(i)
 		c.Restart(i)
 		c.Settle()
@@ -534,8 +535,8 @@ func deleteAndPurge(c *kvtest.Cluster, keys int) {
 }
 
 // needed runs a scene that counts deleted keys which have come back: none, but some without the rule.
-func needed(t *testing.T, rule string, o *kvtest.Options, scene func(c *kvtest.Cluster) int) {
-	t.Run("with "+rule, func(t *testing.T) {
+func needed(t *testing.T, rule defences.Rule, o *kvtest.Options, scene func(c *kvtest.Cluster) int) {
+	t.Run("with "+string(rule), func(t *testing.T) {
 		sim.RunFewSeeds(t, 2, func(t *testing.T, seed uint64) {
 			sim.Run(t, seed, o, func(c *kvtest.Cluster) { require.Zero(c.T, scene(c)) })
 		})
@@ -546,16 +547,16 @@ func needed(t *testing.T, rule string, o *kvtest.Options, scene func(c *kvtest.C
 	})
 }
 
-// TestSimFillOlderCopy: a directory is copied while it is being filled, and the copy is started
+// TestSimRebuildOfStaleDirectory: a directory is copied while it is being rebuilt, and the copy is started
 // when the others have purged what it holds.
-func TestSimFillOlderCopy(t *testing.T) {
+func TestSimRebuildOfStaleDirectory(t *testing.T) {
 	const keys = 100
 	var delay atomic.Int64
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.Partitions = 64
 		sim.DelayTableReads(o, &delay)
 	}}
-	needed(t, "HealDrop", o, func(c *kvtest.Cluster) int {
+	needed(t, defences.RecoveryDrop, o, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
 		time.Sleep(sim.TwoRounds)
 		delay.Store(int64(500 * time.Millisecond))
@@ -574,18 +575,18 @@ func TestSimFillOlderCopy(t *testing.T) {
 		c.Restart(2)
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)
-		require.Zero(c.T, c.Node(2).DB().Metrics().ExchangeTokens, "it has not healed by pages")
+		require.Zero(c.T, c.Node(2).DB().Metrics().ExchangeTokens, "it has not recovered by pages")
 		return sim.CountLiveKeys(c, 2, keys)
 	})
 }
 
-// TestSimFillFromOlderCopy: the owner that would send the bulk is an older copy that nothing has
+// TestSimRebuildFromStaleDirectory: the owner that would send the bulk is a stale copy that nothing has
 // exposed yet. What the other one has purged does not reach the new directory.
-func TestSimFillFromOlderCopy(t *testing.T) {
+func TestSimRebuildFromStaleDirectory(t *testing.T) {
 	const keys = 30
-	sim.DisableRule(t, "OldCopy")
-	sim.DisableRule(t, "Exchange")
-	needed(t, "FillHighest", nil, func(c *kvtest.Cluster) int {
+	sim.DisableRule(t, defences.StaleDirectory)
+	sim.DisableRule(t, defences.Exchange)
+	needed(t, defences.RebuildHighest, nil, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
 		time.Sleep(sim.TwoRounds)
 		c.Stop(0)
@@ -604,20 +605,20 @@ func TestSimFillFromOlderCopy(t *testing.T) {
 	})
 }
 
-// TestSimFillInTurnsFromOlderCopy is like TestSimFillFromOlderCopy, with sources that take turns. Either of them thus
-// sends the bulk of some pages.
-func TestSimFillInTurnsFromOlderCopy(t *testing.T) {
+// TestSimRebuildInTurnsFromStaleDirectory is like TestSimRebuildFromStaleDirectory, with sources that take turns.
+// Either of them thus sends the bulk of some pages.
+func TestSimRebuildInTurnsFromStaleDirectory(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const keys = 100
-	sim.DisableRule(t, "OldCopy")
-	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, defences.StaleDirectory)
+	sim.DisableRule(t, defences.Exchange)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.Partitions = 1
 		o.MemoryBytes = 256 << 20
 	}}
 	for source := range 2 {
 		t.Run(fmt.Sprint("n", source), func(t *testing.T) {
-			needed(t, "FillHighest", o, func(c *kvtest.Cluster) int {
+			needed(t, defences.RebuildHighest, o, func(c *kvtest.Cluster) int {
 				sim.PutIncompressible(c, 2000, 10_000, kvstore.All)
 				fillTables(c, keys)
 				time.Sleep(sim.TwoRounds)

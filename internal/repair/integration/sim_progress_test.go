@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -315,8 +316,8 @@ func TestSimRebuildRestartsAfterALoss(t *testing.T) {
 		return missing
 	}
 	require.Zero(t, missingKeys(t))
-	t.Run("without HealLosses", func(t *testing.T) {
-		sim.DisableRule(t, "HealLosses")
+	t.Run("without RecoveryLosses", func(t *testing.T) {
+		sim.DisableRule(t, defences.RecoveryLosses)
 		require.NotZero(t, missingKeys(t))
 	})
 }
@@ -359,8 +360,8 @@ func TestSimRebuildRestartsWithOtherOwners(t *testing.T) {
 		}
 		t.Run(change.name, func(t *testing.T) {
 			require.GreaterOrEqual(t, recordsAfterChange(t), uint64(slowKeys))
-			t.Run("without HealOwners", func(t *testing.T) {
-				sim.DisableRule(t, "HealOwners")
+			t.Run("without RecoveryOwners", func(t *testing.T) {
+				sim.DisableRule(t, defences.RecoveryOwners)
 				require.Less(t, recordsAfterChange(t), uint64(slowKeys))
 			})
 		})
@@ -388,8 +389,8 @@ func TestSimRecoveryBesideAMove(t *testing.T) {
 	}
 	recovered, unchanged := firstRecovered(t)
 	require.Equal(t, unchanged, recovered)
-	t.Run("without HealOwners", func(t *testing.T) {
-		sim.DisableRule(t, "HealOwners")
+	t.Run("without RecoveryOwners", func(t *testing.T) {
+		sim.DisableRule(t, defences.RecoveryOwners)
 		recovered, unchanged := firstRecovered(t)
 		require.Greater(t, recovered, unchanged)
 	})

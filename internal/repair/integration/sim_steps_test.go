@@ -37,7 +37,7 @@ func byHand(t *testing.T, set func(*kvstore.Options), scene func(c *kvtest.Clust
 		round := probe.NewManualTombstoneGCRound(c.Node(0).DB())
 		step := func(node int, step byte) error { return round(c.Node(node).DB(), step) }
 		for node := range 3 {
-			require.NoError(c.T, step(node, replica.RoundPromise))
+			require.NoError(c.T, step(node, replica.RoundClose))
 		}
 		scene(c, step)
 	})
@@ -53,10 +53,10 @@ func TestSimNoHorizonAfterFailedMerge(t *testing.T) {
 	})
 }
 
-// TestSimMergeIsSynced: under a lazy policy an owner has on its disk all that it holds when it reports its merge.
-// The others may purge from then on.
+// TestSimMergeIsSynced: under an asynchronous policy an owner has on its disk all that it holds when it reports its
+// merge. The others may purge from then on.
 func TestSimMergeIsSynced(t *testing.T) {
-	byHand(t, lazily, func(c *kvtest.Cluster, step func(int, byte) error) {
+	byHand(t, withAsyncSync, func(c *kvtest.Cluster, step func(int, byte) error) {
 		require.NoError(c.T, c.Node(1).Delete(ctx, "key", kvstore.All))
 		require.NoError(c.T, step(0, replica.RoundMerge))
 		rebooted, err := lsm.Open(probe.DataDir("/node"), &lsm.Options{FS: c.Node(0).Disk().Strict(), MemoryBytes: 1 << 20})
@@ -68,9 +68,9 @@ func TestSimMergeIsSynced(t *testing.T) {
 	})
 }
 
-// TestSimHealTakesLowestHorizon: a round has ended at only one of the sources of a heal. What the other one has
+// TestSimRecoveryTakesLowestHorizon: a round has ended at only one of the sources of a recovery. What the other one has
 // sent is not known to be settled behind the higher horizon, so it must still be compared.
-func TestSimHealTakesLowestHorizon(t *testing.T) {
+func TestSimRecoveryTakesLowestHorizon(t *testing.T) {
 	byHand(t, nil, func(c *kvtest.Cluster, step func(int, byte) error) {
 		for node := range 3 {
 			require.NoError(c.T, step(node, replica.RoundMerge))
@@ -93,18 +93,18 @@ func TestSimPageAcrossHorizon(t *testing.T) {
 		slow.Store(int64(100 * time.Millisecond))
 		asker := c.Node(1).DB()
 		v := probe.Cluster(asker).View()
-		q := replica.Pull{To: probe.UID(c.Node(0).DB()), Epoch: v.Number, Bytes: 64 << 10}
+		q := replica.StreamRequest{To: probe.UID(c.Node(0).DB()), Epoch: v.Number, Bytes: 64 << 10}
 		q.Lo, q.Hi = v.Tokens(v.Partition([]byte("key")))
-		pull := func() error {
-			return probe.Cluster(asker).AskBulk(nil, q.To, q.Epoch, replica.OpPull, q.Append(nil), time.Now().Add(time.Second)).Err
+		stream := func() error {
+			return probe.Cluster(asker).AskBulk(nil, q.To, q.Epoch, replica.OpStream, q.Append(nil), time.Now().Add(time.Second)).Err
 		}
-		require.NoError(c.T, pull())
+		require.NoError(c.T, stream())
 
-		pulled := make(chan error, 1)
-		go func() { pulled <- pull() }()
+		streamed := make(chan error, 1)
+		go func() { streamed <- stream() }()
 		time.Sleep(50 * time.Millisecond)
 		require.NoError(c.T, step(0, replica.RoundRecord))
-		require.ErrorIs(c.T, <-pulled, errs.Overloaded)
+		require.ErrorIs(c.T, <-streamed, errs.Overloaded)
 	})
 }
 
@@ -149,9 +149,9 @@ func TestSimRebuildPagesKeepTheirSize(t *testing.T) {
 		}
 		asker := probe.Cluster(c.Node(1).DB())
 		v := asker.View()
-		q := replica.Pull{To: probe.UID(source), Epoch: v.Number, Bytes: 600 << 10}
+		q := replica.StreamRequest{To: probe.UID(source), Epoch: v.Number, Bytes: 600 << 10}
 		q.Lo, q.Hi = v.Tokens(v.Partition([]byte(kvstore.Group("group").Key("0"))))
-		a := asker.AskBulk(nil, q.To, q.Epoch, replica.OpPull, q.Append(nil), time.Now().Add(time.Second))
+		a := asker.AskBulk(nil, q.To, q.Epoch, replica.OpStream, q.Append(nil), time.Now().Add(time.Second))
 		require.NoError(c.T, a.Err)
 		require.InEpsilon(c.T, q.Bytes, len(a.Body), 0.05)
 	})

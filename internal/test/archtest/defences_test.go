@@ -2,65 +2,59 @@ package archtest
 
 import (
 	"go/ast"
-	"go/parser"
 	"go/token"
-	"slices"
+	"regexp"
+	"strconv"
+	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
-// TestDefences: rules that tests may switch off are constants in every program, and each of them
-// is a variable and has its switch under the build tag "invariants".
-func TestDefences(t *testing.T) {
-	for _, dir := range []string{"internal/base/defences", "lsm/internal/defences"} {
-		constants := declared(t, dir+"/rules.go", token.CONST)
-		if len(constants) < 10 {
-			t.Errorf("%s/rules.go has %d constants", dir, len(constants))
+const rulesPage = "docs/internals/rules.md"
+
+var ruleDefinition = regexp.MustCompile(`(?m)^- (?:● )?\*\*([a-z-]+)\.\*\*`)
+
+// A reader must be able to get from a switch to its rule. Two switches with one name would be turned off together.
+func TestSwitchesBeginWithTheirRule(t *testing.T) {
+	rules := map[string]bool{}
+	for _, m := range ruleDefinition.FindAllStringSubmatch(texts(t, ".md")[rulesPage], -1) {
+		assert.False(t, rules[m[1]], "%s defines %s twice", rulesPage, m[1])
+		rules[m[1]] = true
+	}
+	switches := map[string]bool{}
+	for _, s := range sources(t) {
+		if s.pkg() != "internal/base/defences" || s.test() {
+			continue
 		}
-		variables := declared(t, dir+"/switches.go", token.VAR)
-		switches := keysOf(t, dir+"/switches.go")
-		for what, names := range map[string][]string{"variables": variables, "switches": switches} {
-			names = slices.DeleteFunc(names, func(n string) bool { return n == "switches" })
-			if !slices.Equal(constants, names) {
-				t.Errorf("%s: the rules are %q, the %s %q", dir, constants, what, names)
+		for _, name := range stringConstants(t, s) {
+			rule, _, _ := strings.Cut(name, "/")
+			assert.True(t, rules[rule], "%s: the switch %q does not begin with a rule of %s", s.name, name, rulesPage)
+			assert.False(t, switches[name], "%s: two switches are named %q", s.name, name)
+			switches[name] = true
+		}
+	}
+	require.NotEmpty(t, switches)
+	t.Logf("%d rules, %d switches", len(rules), len(switches))
+}
+
+// stringConstants returns the values of a file's constants, which must all be string literals.
+func stringConstants(t *testing.T, s source) (values []string) {
+	for _, decl := range s.ast.Decls {
+		group, ok := decl.(*ast.GenDecl)
+		if !ok || group.Tok != token.CONST {
+			continue
+		}
+		for _, spec := range group.Specs {
+			for _, expr := range spec.(*ast.ValueSpec).Values {
+				literal, ok := expr.(*ast.BasicLit)
+				require.True(t, ok, "%s: the constant is not a literal", s.line(expr.Pos()))
+				value, err := strconv.Unquote(literal.Value)
+				require.NoError(t, err, s.line(expr.Pos()))
+				values = append(values, value)
 			}
 		}
 	}
-}
-
-func parseFile(t *testing.T, name string) *ast.File {
-	file, err := parser.ParseFile(token.NewFileSet(), "../../../"+name, nil, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return file
-}
-
-// declared gives the names that a file declares with the keyword, sorted.
-func declared(t *testing.T, name string, keyword token.Token) (names []string) {
-	for _, d := range parseFile(t, name).Decls {
-		if g, ok := d.(*ast.GenDecl); ok && g.Tok == keyword {
-			for _, spec := range g.Specs {
-				for _, n := range spec.(*ast.ValueSpec).Names {
-					names = append(names, n.Name)
-				}
-			}
-		}
-	}
-	slices.Sort(names)
-	return names
-}
-
-// keysOf gives the names for which a file has an entry `"Name": &Name`, sorted.
-func keysOf(t *testing.T, name string) (names []string) {
-	ast.Inspect(parseFile(t, name), func(n ast.Node) bool {
-		if kv, ok := n.(*ast.KeyValueExpr); ok {
-			key, value := kv.Key.(*ast.BasicLit).Value, kv.Value.(*ast.UnaryExpr).X.(*ast.Ident).Name
-			if key == `"`+value+`"` {
-				names = append(names, value)
-			}
-		}
-		return true
-	})
-	slices.Sort(names)
-	return names
+	return values
 }

@@ -92,11 +92,11 @@ func TestSimMixed(t *testing.T) {
 
 // A tally adds up what the nodes did, over the seeds, since their latest start.
 type tally struct {
-	seeds                                      int
-	restamps, writeBacks, spareReads           uint64
-	hints, exchanged, rounds, failures, healed uint64
-	faults                                     map[string]uint64
-	calls, ok                                  map[string]float64 // by the name of the phase
+	seeds                                         int
+	raisedTimestamps, readRepairs, hedgedReads    uint64
+	hints, exchanged, rounds, failures, recovered uint64
+	faults                                        map[string]uint64
+	calls, ok                                     map[string]float64 // by the name of the phase
 }
 
 func (s *tally) add(c *kvtest.Cluster, phases []clustercheck.LivenessPhase) {
@@ -122,13 +122,13 @@ func (s *tally) add(c *kvtest.Cluster, phases []clustercheck.LivenessPhase) {
 	for _, n := range c.Nodes() {
 		m := n.DB().Metrics()
 		require.Zero(c.T, m.Missing, "%s lacked what all had proven to have", n.ID())
-		s.restamps += m.Restamps
-		s.writeBacks += m.WriteBacks
-		s.spareReads += m.SpareReads
+		s.raisedTimestamps += m.Restamps
+		s.readRepairs += m.WriteBacks
+		s.hedgedReads += m.SpareReads
 		s.hints += m.HintsDelivered
 		s.exchanged += m.ExchangedSent + m.ExchangedReceived
 		s.rounds += m.Rounds
-		s.healed += m.Healed
+		s.recovered += m.Healed
 		s.failures += m.FailedGets + m.FailedWrites
 	}
 }
@@ -139,8 +139,8 @@ func (s *tally) success(phase string) float64 { return s.ok[phase] / s.calls[pha
 // sometimes is what must not be zero after many seeds.
 func (s *tally) sometimes() map[string]uint64 {
 	all := map[string]uint64{
-		"a write is stamped again": s.restamps, "a read writes back": s.writeBacks, "a read asks one more owner": s.spareReads,
-		"a hint arrives": s.hints, "an exchange brings something": s.exchanged, "a round ends": s.rounds, "a call fails": s.failures, "lost data comes back": s.healed,
+		"a write is stamped again": s.raisedTimestamps, "a read repairs": s.readRepairs, "a read asks one more owner": s.hedgedReads,
+		"a hint arrives": s.hints, "an exchange brings something": s.exchanged, "a round ends": s.rounds, "a call fails": s.failures, "lost data comes back": s.recovered,
 	}
 	maps.Copy(all, s.faults)
 	return all

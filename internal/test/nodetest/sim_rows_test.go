@@ -255,9 +255,9 @@ func TestSimHappensBefore(t *testing.T) {
 					write()
 				}
 			}
-			c.T.Logf("%d writes acknowledged, %d refused, %d unknown, %d stamped again", acknowledged, refused, unknown, restamps(c))
+			c.T.Logf("%d writes acknowledged, %d refused, %d unknown, %d stamped again", acknowledged, refused, unknown, raisedTimestamps(c))
 			require.Greater(c.T, acknowledged, writes/2)
-			require.NotZero(c.T, restamps(c))
+			require.NotZero(c.T, raisedTimestamps(c))
 			for i := range c.Nodes() {
 				c.Skew(i, 0)
 			}
@@ -267,8 +267,8 @@ func TestSimHappensBefore(t *testing.T) {
 	})
 }
 
-// restamps is how often the nodes stamped a write again, above another one.
-func restamps(c *kvtest.Cluster) (n uint64) {
+// raisedTimestamps is how often the nodes stamped a write again, above another one.
+func raisedTimestamps(c *kvtest.Cluster) (n uint64) {
 	for _, node := range c.Nodes() {
 		n += node.DB().Metrics().Restamps
 	}
@@ -464,7 +464,7 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 		Peaks: []clustercheck.PeakAndLimit{
 			{Name: "attempts", Value: attempts.Load(), Limit: most()},
 			{Name: "attempts of the nodes themselves", Value: int64(own), Limit: int64(calls / 10)},
-			{Name: "spare reads", Value: int64(spare), Limit: int64(calls / 20)},
+			{Name: "hedged reads", Value: int64(spare), Limit: int64(calls / 20)},
 		},
 	})
 	if after < 0.95 {

@@ -40,7 +40,7 @@ const (
 	idle kind = iota
 	writing
 	reading
-	writingBack
+	repairing
 	kinds
 )
 
@@ -57,8 +57,8 @@ type state struct {
 	found  set // the members that returned the write to the current read
 
 	has      set
-	asked    [len(letters)]uint8 // how many sources each puller has asked
-	fetched  set                 // pullers that got the write, and have not stored it yet
+	asked    [len(letters)]uint8 // how many sources each streamer has asked
+	fetched  set                 // streamers that got the write, and have not stored it yet
 	received set
 
 	due      bool // the write was acknowledged, or a read has returned it
@@ -102,7 +102,7 @@ func (s *search) expand(st state) {
 		for _, e := range newest.chain[len(s.epochs[st.knows[m]].chain):] {
 			s.reach(s.learn(st, m, e))
 		}
-		s.pull(st, m)
+		s.stream(st, m)
 		s.answer(st, m)
 	}
 }
@@ -113,10 +113,10 @@ func (s *search) agree(st state) {
 	for m, e := range st.knows {
 		if e == st.newest || s.without == commitOnWord {
 			survey.answered |= 1 << m
-			survey.lacking |= 1 << m & s.epochs[e].pullers &^ st.received
+			survey.lacking |= 1 << m & s.epochs[e].streamers &^ st.received
 		}
 	}
-	if s.without == awaitPulls {
+	if s.without == awaitStreaming {
 		survey.lacking = 0
 	}
 	gloomy, newest := survey, s.epochs[st.newest]
@@ -148,10 +148,10 @@ func (s *search) admits(st state, m int, e uint16) bool {
 	return own.holders.has(m) && (s.epochs[e].Number >= own.Ring.Changed(0) || s.without == fence)
 }
 
-// pull makes member m fetch from its next source. After the last source, m stores what it fetched.
-func (s *search) pull(st state, m int) {
+// stream makes member m fetch from its next source. After the last source, m stores what it fetched.
+func (s *search) stream(st state, m int) {
 	e := s.epochs[st.knows[m]]
-	if !e.pullers.has(m) || st.received.has(m) {
+	if !e.streamers.has(m) || st.received.has(m) {
 		return
 	}
 	if len(e.sources) == 0 {
@@ -172,8 +172,8 @@ func (s *search) pull(st state, m int) {
 	if st.asked[m]++; int(st.asked[m]) == len(e.sources) {
 		st.has, st.received = st.has|st.fetched&(1<<m), st.received|1<<m
 		st.asked[m], st.fetched = 0, st.fetched&^(1<<m)
-	} else if s.atomicPulls {
-		s.pull(st, m)
+	} else if s.atomicStreaming {
+		s.stream(st, m)
 		return
 	}
 	s.reach(st)
@@ -220,14 +220,14 @@ func (s *search) answer(st state, m int) {
 		case st.found == 0:
 			return
 		default:
-			st.call.kind, st.call.answered, st.found = writingBack, st.found, 0
-			if e.enough[writingBack] == e.enough[writing] {
+			st.call.kind, st.call.answered, st.found = repairing, st.found, 0
+			if e.enough[repairing] == e.enough[writing] {
 				st.call.kind = writing // The read repair now behaves exactly like a write.
 			}
 		}
 	}
 	if e.enough[st.call.kind][st.call.answered] {
-		st.due, st.returned, st.call = true, st.call.kind == writingBack, call{}
+		st.due, st.returned, st.call = true, st.call.kind == repairing, call{}
 	}
 	s.reach(st)
 }
@@ -250,7 +250,7 @@ func (s *search) describe(st state) string {
 	line := fmt.Sprintf("epoch %d, %v to %v; members in %v; write at [%v], due %t, returned %t; asked %v, received [%v]",
 		e.Number, e.owners, setOf(e.Epoch, e.Target().Owners(0)), knows, st.has, st.due, st.returned, st.asked[:len(knows)], st.received)
 	if c := st.call; c.kind != idle {
-		line += fmt.Sprintf("; %s of epoch %d answered by %v", [...]string{writing: "write", reading: "read", writingBack: "write-back"}[c.kind], s.epochs[c.epoch].Number, c.answered)
+		line += fmt.Sprintf("; %s of epoch %d answered by %v", [...]string{writing: "write", reading: "read", repairing: "read repair"}[c.kind], s.epochs[c.epoch].Number, c.answered)
 	}
 	return line
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -41,8 +42,8 @@ func fillBulk(c *kvtest.Cluster, deleted int) {
 	require.True(c.T, sim.LocalRecords(c, 0)["key0"].Tombstone)
 }
 
-// TestSimFillByBlocks: what the horizon covers comes as it is stored, and the deletes above it come too.
-func TestSimFillByBlocks(t *testing.T) {
+// TestSimRebuildByBlocks: what the horizon covers comes as it is stored, and the deletes above it come too.
+func TestSimRebuildByBlocks(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Partitions = 8 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
@@ -71,7 +72,7 @@ func TestSimMoveLosesDeletes(t *testing.T) {
 		amongSeven(func(s *stage) []check.Violation {
 			fillBulk(s.Cluster, deleted)
 			s.hold(allTo(0, 1, joiner))
-			s.pull()
+			s.stream()
 			require.Zero(s.T, sim.CountLiveKeys(s.Cluster, joiner, deleted))
 			for i := range 3 {
 				require.NoError(s.T, probe.Compact(s.Node(i).DB()))
@@ -90,9 +91,9 @@ func TestSimMoveLosesDeletes(t *testing.T) {
 		})(t, 1, func(*kvstore.Options) {})
 		return back
 	}
-	t.Run("with PullForgets", func(t *testing.T) { require.Zero(t, scene(t)) })
+	t.Run("with StreamForgets", func(t *testing.T) { require.Zero(t, scene(t)) })
 	t.Run("without", func(t *testing.T) {
-		sim.DisableRule(t, "PullForgets")
+		sim.DisableRule(t, defences.StreamForgets)
 		require.NotZero(t, scene(t), "the rule is not needed")
 	})
 }
