@@ -258,7 +258,8 @@ func (f *pagePrefetcher) planFor(partition int) fetchPlan {
 		}
 	}
 	// The more pages are in flight, the smaller each is. A third of the window is left for large records.
-	size := min(f.mover.throttlePageBytes(job, basePageBytes), max(min(window, baseWindowBytes)*2/3/uint64(f.window.Size()), smallPageBytes))
+	// Each page reserves at least prefetchRecordBytes, so smaller pages would not allow more of them.
+	size := min(f.mover.throttlePageBytes(job, basePageBytes), max(min(window, baseWindowBytes)*2/3/uint64(f.window.Size()), prefetchRecordBytes))
 	if rate := uint64(f.mover.cfg.BytesPerSecond); rate > 0 && f.rebuild == nil {
 		size = min(size, rate)
 		large = min(large, rate/minLargePagesPerSecond)
