@@ -71,7 +71,9 @@ func seedForOp(seed uint64, op vfs.Op) uint64 {
 }
 
 // A Tally counts operations. Use its Note method as a Hook.
-type Tally struct{ n [math.MaxUint8 + 1]atomic.Int64 }
+type Tally struct {
+	n [math.MaxUint8 + 1]atomic.Int64
+}
 
 // Note counts op.
 func (t *Tally) Note(op vfs.Op) error {
