@@ -26,6 +26,9 @@ func appendPage(p *replica.StreamPage, dst []byte) []byte {
 	for i := range p.Records {
 		dst = replica.AppendStreamRecord(dst, &p.Records[i])
 	}
+	if p.Limits != (replica.StreamLimits{}) || p.Served != 0 {
+		dst = p.AppendLimits(dst)
+	}
 	if len(p.Blocks) > 0 {
 		dst = append(p.AppendBlocksHead(dst), p.Blocks...)
 	}
@@ -97,6 +100,7 @@ func FuzzDecodeMove(f *testing.F) {
 	f.Add(someStreamRequest.Append(nil))
 	f.Add(appendPage(&somePage, nil))
 	f.Add(appendPage(pageWithBlocks(), nil))
+	f.Add(appendPage(&replica.StreamPage{Limits: replica.StreamLimits{PageBytes: 1, WindowBytes: 2}, Served: 3}, nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		checkStable(t, b, (*replica.Report).Append, replica.DecodeReport)
 		checkStable(t, b, (*replica.StreamRequest).Append, replica.DecodeStreamRequest)
@@ -127,12 +131,10 @@ func TestStreamLimits(t *testing.T) {
 		p := somePage
 		p.Limits = replica.StreamLimits{PageBytes: 11, WindowBytes: 12}
 		p.Served = 13
-		b := p.AppendLimits(appendPage(&p, nil))
 		if q.Blocks {
 			p.Blocks = []byte(blocks)
-			b = append(p.AppendBlocksHead(b), blocks...)
 		}
-		gotPage, err := replica.DecodeStreamPageInto(nil, b)
+		gotPage, err := replica.DecodeStreamPageInto(nil, appendPage(&p, nil))
 		require.NoError(t, err)
 		require.Equal(t, p, gotPage)
 	}
