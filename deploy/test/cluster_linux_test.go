@@ -4,8 +4,10 @@ package test
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -108,6 +110,21 @@ func (k *cluster) follow(block string) (text string) {
 	return text
 }
 
+// deletePods runs 'kubectl delete' with the arguments, and waits until the given pods are gone. kubectl cannot
+// do the waiting: version 1.34 never returns if a StatefulSet reuses a pod's name just as it begins to watch that name.
+func (k *cluster) deletePods(arguments string, pods ...*pod) {
+	k.t.Helper()
+	k.follow("kubectl delete --wait=false " + arguments)
+	await(k.t, func() error {
+		for _, p := range k.allPods() {
+			if slices.Contains(pods, p) {
+				return fmt.Errorf("the deleted pod %s still exists", p.Metadata.Name)
+			}
+		}
+		return nil
+	})
+}
+
 func (k *cluster) command(line string) *exec.Cmd {
 	cmd := exec.Command("sh", "-c", line)
 	cmd.Dir = k.clone
@@ -121,6 +138,12 @@ func (k *cluster) explainFailure() {
 		text, err := output(k.command("kubectl get pods,events -o wide; kubectl get nodes --selector "+k.ownMachines()), patience)
 		k.t.Logf("the state of Kubernetes (%v):\n%s", err, text)
 	}
+}
+
+func (k *cluster) allPods() []*pod {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.Collect(maps.Values(k.pods))
 }
 
 // pod returns the named pod, and fails the test if there is none.

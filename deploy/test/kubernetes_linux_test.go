@@ -91,7 +91,7 @@ func testNodes(t *testing.T, c *controlPlane) {
 		k.follow("kubectl exec kvstore-0 -- kvctl put a b")
 		l.resumeBriefly()
 		k.follow("kubectl cordon --selector " + k.ownMachines())
-		k.follow("kubectl delete persistentvolumeclaim/data-kvstore-0 pod/kvstore-0")
+		k.deletePods("persistentvolumeclaim/data-kvstore-0 pod/kvstore-0", k.pod("kvstore-0"))
 
 		// While it is gone, the hook of another pod holds out.
 		hook := k.container("kvstore-1").exec(append(k.pod("kvstore-1").spec().Lifecycle.PreStop.Exec.Command, "--timeout", "3s")...)

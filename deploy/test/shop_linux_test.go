@@ -184,4 +184,4 @@ func (s *shop) scaleToZero() {
 	s.scale(3)
 }
 
-func (s *shop) deleteAll() { s.kubectl("delete pods --all") }
+func (s *shop) deleteAll() { s.deletePods("pods --all", s.allPods()...) }
