@@ -124,6 +124,9 @@ func (r *pageRig) requireValues(db *kvstore.DB) {
 func TestPagesFitMemoryAndLink(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const fast, gigabit = 2_000_000_000, 125_000_000
+	// Small pages have a window of 12 MiB, which a slow link fills. The source, the link and the
+	// receiver each have a buffer for a page, and scheduling decides how many are live at once.
+	const fullWindow = 3 * 12 * mib
 	for _, test := range []struct {
 		name                     string
 		source, receiver, rate   int64
@@ -134,7 +137,7 @@ func TestPagesFitMemoryAndLink(t *testing.T) {
 		{"both small", 16 * mib, 16 * mib, 200 * mib, fast, 0, 768 << 10, 12 * mib},
 		{"small source", 16 * mib, 1024 * mib, 200 * mib, fast, 0, 768 << 10, 16 * mib},
 		{"medium receiver", 1024 * mib, 256 * mib, 200 * mib, fast, mib, 3 * mib, 32 * mib},
-		{"slow link", 1024 * mib, 1024 * mib, 0, gigabit, 0, 768 << 10, 24 * mib},
+		{"slow link", 1024 * mib, 1024 * mib, 0, gigabit, 0, 768 << 10, fullWindow},
 		{"limited rate", 1024 * mib, 1024 * mib, 10 * mib, fast, 0, 768 << 10, 24 * mib},
 	} {
 		t.Run(test.name, func(t *testing.T) {
