@@ -49,5 +49,5 @@ run_steps() {
 
 # failures extracts the failure messages from a step's log, for the summary at the end of the run.
 failures() {
-	awk '/^ *--- FAIL|^panic: |DATA RACE/ {left = 8} /^FAIL./ && !left {left = 1} left && shown++ < 60 {print substr($0, 1, 200)} left {left--}'
+	awk '/^ *--- FAIL|^panic: |DATA RACE|Error Trace:/ {left = 8} /^FAIL./ && !left {left = 1} left && shown++ < 60 {print substr($0, 1, 200)} left {left--}'
 }
