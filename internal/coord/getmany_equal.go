@@ -22,7 +22,7 @@ func (g *multiKeyRead) checksumToOffer(s *ownerBatch, now time.Time) *store.Rang
 	m.Checksum.CoverOnly(m.Records)
 	// This node reads all keys of the call in turn.
 	readTime := max(time.Duration(len(g.reads))*self.Health.ReadLatency(), s.to.RoundTrip())
-	if !g.coord.store.Checksums.TakeIfQuiet(&m.Checksum, readTime) {
+	if !g.coord.store.Checksums.TakeIfQuiet(&m.Checksum, g.coord.store.Clock.TimestampForMessageFromCachedTime(now), readTime) {
 		return nil
 	}
 	return &m.Checksum

@@ -7,7 +7,6 @@ import (
 
 	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/store"
-	"example.com/kvstore/lsm"
 )
 
 // equalAnswers tracks the targets of a readCall that have answered "equal" instead of reading (rule: equal-reads). Such an
@@ -49,11 +48,10 @@ func (c *readCall) askFirstTargetsUnlessEqual(count, comparing int) {
 
 // encodeOffer takes this node's checksum, and returns the start of a request that offers it. It returns nil if there is none.
 func (c *readCall) encodeOffer(comparing int) []byte {
-	token := lsm.Token(c.key)
 	c.checksum.Reset()
-	c.checksum.Cover(token, token)
+	c.checksum.Cover(c.token, c.token)
 	readTime := max(c.targets[0].Health.ReadLatency(), c.targets[comparing-1].RoundTrip())
-	if !c.coord.store.Checksums.TakeIfQuiet(&c.checksum, readTime) {
+	if !c.coord.store.Checksums.TakeIfQuiet(&c.checksum, c.sentStamp, readTime) {
 		return nil
 	}
 	c.offerBuffer = owner.AppendUnlessEqual(c.offerBuffer[:0], &c.checksum, c.op)
@@ -119,7 +117,7 @@ func (c *readCall) askAgain(targetMask uint64) {
 // beginEqualAnswerChecks prepares assertEqualAnswersLocked for targets[:comparing], before they are asked.
 func (c *readCall) beginEqualAnswerChecks(comparing int) (checks []store.EqualAnswerCheck) {
 	for _, t := range c.targets[:comparing] {
-		checks = append(checks, c.coord.store.BeginEqualAnswerCheck(t.UID, lsm.Token(c.key)))
+		checks = append(checks, c.coord.store.BeginEqualAnswerCheck(t.UID, c.token))
 	}
 	return checks
 }
