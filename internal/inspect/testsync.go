@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"context"
 	"sync"
 	"time"
 
@@ -15,8 +16,9 @@ const (
 	testSyncKey = "node/probe"
 	// syncTrustTime is how long a completed sync spares the disk a test for the status.
 	syncTrustTime = 15 * time.Second
-	// testSyncWait is how long the status waits for a test sync. It leaves half of statusTimeout for the network.
-	testSyncWait = statusTimeout / 2
+	// testSyncWait is how long the status waits for a test sync. Only waiting tells a slow disk from one that hangs,
+	// because an idle disk's last syncs say little about its next one.
+	testSyncWait = time.Second
 	// testSyncSlack is how many syncs of the usual duration a test may take before it is overdue.
 	testSyncSlack = 4
 )
@@ -117,12 +119,12 @@ func (in *Inspector) testSyncIfIdle() *testSync {
 
 // isTestSyncOverdue tests an idle disk, and reports whether that takes much longer than usual. It waits for at most
 // testSyncWait.
-func (in *Inspector) isTestSyncOverdue() bool {
+func (in *Inspector) isTestSyncOverdue(ctx context.Context) bool {
 	t := in.testSyncIfIdle()
 	if t == nil {
 		return false
 	}
-	if _, err := run.Wait(in.life.Context(), t.began.Add(testSyncWait), t.done); err == nil {
+	if _, err := run.Wait(ctx, t.began.Add(testSyncWait), t.done); err == nil {
 		return false
 	}
 	return t.followsStall || in.testSyncDelay() > in.store.Keys.SyncTime.EstimateDuration(testSyncSlack)

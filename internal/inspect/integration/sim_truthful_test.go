@@ -73,6 +73,54 @@ func TestSimFirstStatusDoubtsAHungDisk(t *testing.T) {
 	})
 }
 
+func TestSimImpatientStatusDoubtsAHungDisk(t *testing.T) {
+	for hung, unsafe := range []string{"n1 n2", "n0 n2"} {
+		sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+			time.Sleep(2 * time.Minute)
+			c.FailDisk(hung, kvtest.DiskHung)
+			brief, cancel := context.WithTimeout(ctx, 400*time.Millisecond)
+			defer cancel()
+			require.Equal(t, unsafe, sim.IDsUnsafeToStop(must(c.Node(0).DB().Status(brief))))
+		})
+	}
+}
+
+func TestSimIdleSlowDisksAreNotDoubted(t *testing.T) {
+	const slow = 300 * time.Millisecond
+	for name, syncTimes := range map[string][]time.Duration{"steady": {slow}, "uneven": {0, 0, slow}} {
+		t.Run(name, func(t *testing.T) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+				time.Sleep(2 * time.Minute)
+				for k := range 60 {
+					for i := range 3 {
+						c.SlowDisk(i, syncTimes[(k+i)%len(syncTimes)])
+					}
+					s := statusOf(c)
+					require.NotContains(t, s.String(), "may hang")
+					require.Empty(t, sim.IDsUnsafeToStop(s))
+					time.Sleep(2 * time.Second)
+				}
+
+				c.FailDisk(1, kvtest.DiskHung)
+				time.Sleep(25 * time.Second)
+				s := statusOf(c)
+				require.Contains(t, s.String(), "the disk of n1")
+				require.Equal(t, "n0 n2", sim.IDsUnsafeToStop(s))
+			})
+		})
+	}
+}
+
+func TestSimStatusAwaitsNoDiskOfASilentMember(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		time.Sleep(2 * time.Minute)
+		c.Freeze(1, time.Minute)
+		began := c.Now()
+		require.True(t, statusOf(c).Members[1].Silent)
+		require.Less(t, c.Now()-began, time.Second)
+	})
+}
+
 func TestSimIdleDisksAreTestedOnlyForAWatcher(t *testing.T) {
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		syncs := func() (n uint64) {
