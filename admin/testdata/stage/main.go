@@ -25,6 +25,8 @@ var (
 	members   = flag.Int("members", 3, "how many nodes form the cluster")
 	token     = flag.String("token", "", "the token for the status")
 	keysToken = flag.String("keys-token", "", "the token for keys")
+	idle      = flag.Bool("idle", false, "make no calls in the background")
+	moveRate  = flag.Int64("move-rate", 64<<10, "the bytes per second that a node receives during rebalancing")
 )
 
 var (
@@ -66,7 +68,7 @@ func open(id string) {
 		seeds = append(seeds, fmt.Sprintf("n%d:7470", i+1))
 	}
 	nodes[id] = must(kvstore.Open("/data", &kvstore.Options{Cluster: "shop", NodeID: id, Listen: id + ":7470", Seeds: seeds, Expect: *members,
-		Transport: network.Transport(id), FS: disk, MemoryBytes: 64 << 20, MoveBytesPerSecond: 64 << 10}))
+		Transport: network.Transport(id), FS: disk, MemoryBytes: 64 << 20, MoveBytesPerSecond: *moveRate}))
 }
 
 func main() {
@@ -82,7 +84,9 @@ func main() {
 	l := must(net.Listen("tcp", "127.0.0.1:0"))
 	go http.Serve(l, http.StripPrefix("/ops", admin.Handler(db, o)))
 	fmt.Printf("http://%s/ops/console/\n", l.Addr())
-	go work(db)
+	if !*idle {
+		go work(db)
+	}
 
 	for in := json.NewDecoder(os.Stdin); ; {
 		var words []string
@@ -115,6 +119,13 @@ func retry(write func() (kvstore.Version, error)) {
 			return
 		}
 		time.Sleep(50 * time.Millisecond)
+	}
+}
+
+// putBallast writes enough data to make a membership change slow.
+func putBallast(db *kvstore.DB) {
+	for i := range 200 {
+		retry(func() (kvstore.Version, error) { return db.Put(ctx, fmt.Sprint("ballast/", i), make([]byte, 32<<10)) })
 	}
 }
 
@@ -160,10 +171,11 @@ func obey(db *kvstore.DB, verb string, args []string) {
 	case "stop": // NODE
 		check(nodes[args[0]].Close())
 	case "join": // NODE, with so much data that its move takes a while
-		for i := range 200 {
-			retry(func() (kvstore.Version, error) { return db.Put(ctx, fmt.Sprint("ballast/", i), make([]byte, 32<<10)) })
-		}
+		putBallast(db)
 		open(args[0])
+	case "leave": // NODE, likewise
+		putBallast(db)
+		go nodes[args[0]].Leave(ctx)
 	default:
 		log.Fatalf("no command %q", verb)
 	}
