@@ -302,3 +302,21 @@ func TestSimJoiningNodeWithHungDiskHasOneDiagnosis(t *testing.T) {
 		})
 	}
 }
+
+func TestSimMembersPointToAJoiningNodeThatCannotStoreItsFirstEpoch(t *testing.T) {
+	runWithSlowMoves(t, 3, func(c *kvtest.Cluster) {
+		c.Restart(3)
+		c.FailDisk(3, kvtest.DiskHung)
+		for range 20 {
+			sim.Status(c, 0)
+			time.Sleep(2 * time.Second)
+		}
+		for i := range 3 {
+			s := sim.Status(c, i)
+			require.NotNil(c.T, s.Change)
+			require.Equal(c.T, "n3: it answers, but has not stored the membership", s.Change.Waiting)
+			require.Contains(c.T, s.Advice, "its own status says why, such as a hung disk")
+			require.NotContains(c.T, s.String(), "does not answer")
+		}
+	})
+}
