@@ -160,6 +160,9 @@ func (f *pagePrefetcher) learnFrom(pg *streamedPage, pc *pendingTokenRange, ende
 		g.add(s, f.mover.life.MaxRequest)
 		f.gauges[s.sourceUID] = g
 	}
+	if len(pg.samples) > 0 {
+		f.turns.measure(run.Now(), pg.samples[0])
+	}
 	f.turns.observe(pg)
 }
 
@@ -246,7 +249,7 @@ func (f *pagePrefetcher) planFor(partition int) fetchPlan {
 	from := f.sourcesFor(partition, pinnedUID)
 	var turn sourceTurn
 	if f.rebuild != nil && pinnedUID == 0 {
-		turn = f.turns.choose(from, f.gauges)
+		turn = f.turns.choose(run.Now(), from, f.gauges)
 	}
 	for _, source := range from {
 		g := f.gauges[source.UID]

@@ -23,7 +23,7 @@ import (
 
 const (
 	mib = 1 << 20
-	// The values of a pageRig add up to 100 MB.
+	// The values of a pageRig add up to 100 MB by default.
 	rigKeys, rigValueBytes = 10_000, 10_000
 )
 
@@ -32,7 +32,9 @@ const (
 type pageRig struct {
 	t       *testing.T
 	network *transport.Network
-	mu      struct {
+	// keys is the number of values that fill writes.
+	keys int
+	mu   struct {
 		sync.Mutex
 		linkFreeAt  time.Time
 		largestPage int
@@ -42,7 +44,7 @@ type pageRig struct {
 }
 
 func newPageRig(t *testing.T, linkBytesPerSecond int) *pageRig {
-	r := &pageRig{t: t}
+	r := &pageRig{t: t, keys: rigKeys}
 	r.mu.sentBytes = map[string]int{}
 	queue := func(l transport.Link, bytes int) time.Duration {
 		if bytes < 64<<10 {
@@ -90,7 +92,7 @@ func (r *pageRig) open(i int, o kvstore.Options) *kvstore.DB {
 func (r *pageRig) fill(nodes ...*kvstore.DB) {
 	now := time.Now()
 	for _, db := range nodes {
-		require.NoError(r.t, probe.FillEngineWithRandomValues(db, now, rigKeys, rigValueBytes))
+		require.NoError(r.t, probe.FillEngineWithRandomValues(db, now, r.keys, rigValueBytes))
 		require.NoError(r.t, probe.Compact(db))
 	}
 	_, err := nodes[0].Put(ctx, "first", nil)
@@ -111,7 +113,7 @@ func (r *pageRig) awaitSettled(db *kvstore.DB, members int) {
 func (r *pageRig) requireValues(db *kvstore.DB) {
 	noise := rand.NewChaCha8([32]byte{})
 	want := make([]byte, rigValueBytes)
-	for i := range rigKeys {
+	for i := range r.keys {
 		_, _ = noise.Read(want)
 		item, err := db.Get(ctx, fmt.Sprintf("key-%012d", i), kvstore.One)
 		require.NoError(r.t, err)
