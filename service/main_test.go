@@ -6,9 +6,12 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
+	"os/signal"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -60,7 +63,8 @@ func quiet() *Options {
 func launch(t *testing.T, given *Options, setup setupFunc) *instance {
 	ctx, stop := context.WithCancel(context.Background())
 	in := &instance{t: t, stop: stop, done: make(chan struct{}), client: &http.Client{Transport: &http.Transport{}}}
-	listening := make(chan net.Listener, 1)
+	// The second place is for the listener of launchOnPipes.
+	listening := make(chan net.Listener, 2)
 	o := *given
 	o.Server = func(s *http.Server) {
 		if given.Server != nil {
@@ -96,6 +100,69 @@ func launchReady(t *testing.T, o *Options, setup setupFunc) *instance {
 	in.await("/readyz", http.StatusOK)
 	return in
 }
+
+// inVirtualTime runs a test that measures a stop, so that a busy machine cannot change the result. The test must use
+// launchOnPipes, and send no signal.
+func inVirtualTime(t *testing.T, test func(*testing.T)) {
+	// Package signal starts its goroutines at its first use, and they must not belong to the bubble.
+	_, release := signal.NotifyContext(t.Context(), os.Interrupt)
+	release()
+	synctest.Test(t, test)
+}
+
+// launchOnPipes is like launchReady, but the server never accepts on its port, since that would stop virtual time.
+func launchOnPipes(t *testing.T, given *Options, setup setupFunc) *instance {
+	pipes := &pipeListener{conns: make(chan net.Conn)}
+	pipes.open, pipes.close = context.WithCancel(context.Background())
+	o := *given
+	o.Server = func(s *http.Server) {
+		base := s.BaseContext
+		s.BaseContext = func(l net.Listener) context.Context {
+			if l != pipes {
+				// This returns only when the server has closed both listeners.
+				s.Serve(pipes)
+			}
+			return base(l)
+		}
+	}
+	in := launch(t, &o, setup)
+	in.client.Transport = &http.Transport{DialContext: pipes.dial}
+	in.await("/readyz", http.StatusOK)
+	return in
+}
+
+// A pipeListener accepts connections in memory.
+type pipeListener struct {
+	conns chan net.Conn
+	open  context.Context
+	close context.CancelFunc
+}
+
+func (l *pipeListener) dial(context.Context, string, string) (net.Conn, error) {
+	client, server := net.Pipe()
+	select {
+	case l.conns <- server:
+		return client, nil
+	case <-l.open.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+func (l *pipeListener) Accept() (net.Conn, error) {
+	select {
+	case conn := <-l.conns:
+		return conn, nil
+	case <-l.open.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+func (l *pipeListener) Close() error {
+	l.close()
+	return nil
+}
+
+func (l *pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 // wait returns the result of Run.
 func (in *instance) wait() error {
