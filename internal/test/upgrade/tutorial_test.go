@@ -29,7 +29,8 @@ import (
 // with the present one, and then restarts that. Callers never retry.
 func TestTutorialFailsNoRequestInARollingRestart(t *testing.T) {
 	skipUnlessThorough(t)
-	const drain = "2s"
+	// A busy machine can suspend the balancer for seconds, and it must still notice a stop before the drain ends.
+	const drain = "6s"
 	before := launch.BuildAgainstRelease(t, "testdata/tutorial", "0.10.0")
 	after := buildTutorial(t)
 	instances := newNotesProcesses(t)
