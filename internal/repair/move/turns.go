@@ -10,8 +10,8 @@ import (
 const (
 	// A source takes no turns if it needs more than maxSlowdown times as long for a byte as the best one.
 	maxSlowdown = 3
-	// Such a source gets another trial after trialSpacing times as long as its last page took. So trials cost about
-	// 1% of a rebuild's time, however slow the source is.
+	// Such a source gets another trial after trialSpacing times as long as its last page took. The slower the source,
+	// the rarer its trials, because each one holds up the pages behind it.
 	trialSpacing = 100
 )
 
