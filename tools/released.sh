@@ -8,7 +8,7 @@
 # The source comes from the git history. The exit status is 3 if the clone lacks the release's commit, and callers
 # then skip their checks. If CI is set, the status is 1 instead, so that a shallow clone cannot pass unchecked.
 set -euo pipefail
-case ${2:-0.10.0} in
+case ${2:-0.11.0} in
 0.1.0) commit=fd5693a ;;
 0.2.0) commit=e582d4f ;;
 0.3.0) commit=802ac3c ;;
@@ -19,6 +19,7 @@ case ${2:-0.10.0} in
 0.8.0) commit=f3054a2c ;;
 0.9.0) commit=e0fa8558 ;;
 0.10.0) commit=5d6ae0d0 ;;
+0.11.0) commit=eb5d0421 ;;
 *)
 	if ! commit=$(git -C "$(dirname "${BASH_SOURCE[0]}")" rev-parse --quiet --verify --end-of-options "$2^{commit}"); then
 		echo "there is no release or commit $2 in this clone" >&2
