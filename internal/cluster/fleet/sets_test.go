@@ -108,6 +108,13 @@ func TestDataStaysWithinItsSet(t *testing.T) {
 			d.members["x"].Policy.Persistent = false
 			d.stop("app-b2k4x", "app-m8q7z")
 		}, "app-t5w9c y z", ""},
+		{"one low address makes no pods of the others", "ip-140 ip-203 ip-57", "ip-4 ip-93", func(d *deployment) {
+			d.stop("ip-140", "ip-203")
+		}, "ip-4 ip-57 ip-93", ""},
+		{"nor do two", "ip-140 ip-203 ip-4", "ip-5 ip-93", func(d *deployment) { d.stop("ip-140", "ip-203") }, "ip-4 ip-5 ip-93", ""},
+		{"a low address hands over too", "ip-203 ip-4 ip-57", "ip-140 ip-93", func(d *deployment) {
+			d.stop("ip-203", "ip-4")
+		}, "ip-140 ip-57 ip-93", ""},
 		{"owners without a volume hand over", "db-0 tmp-1 tmp-2", "db-1 db-2", func(d *deployment) {
 			d.members["tmp-1"].Policy.Persistent = false
 			d.members["tmp-2"].Policy.Persistent = false
