@@ -97,6 +97,52 @@ func TestSimRejoin(t *testing.T) {
 	}
 }
 
+// What a replaced owner has set aside may be the only copy of some writes. It outlasts the node's restarts as a standby.
+func TestSimStandbyKeepsWhatItSetAside(t *testing.T) {
+	names := []string{"oak", "elm", "ash", "fir"}
+	options := &kvtest.Options{Spares: 1, Stall: time.Minute, Configure: func(i int, o *kvstore.Options) {
+		o.NodeID = names[i]
+		o.Owners = 3
+		o.Persistent = true
+		o.ReplaceAfter = time.Minute
+	}}
+	kvtest.Run(t, 1, options, func(c *kvtest.Cluster) {
+		restartAndCheck := func(restoredDir string) {
+			c.Restart(2)
+			if errors.Is(c.Node(2).DB().Ready(ctx), kvstore.ErrReopen) {
+				c.Stop(2)
+				c.Restart(2)
+			}
+			c.Settle()
+			disk := c.Node(2).Disk()
+			require.NoError(c.T, kvstore.Restore(restoredDir, []string{"/node/former"}, &kvstore.RestoreOptions{FS: disk, AllowPartial: true}))
+			restored, err := kvstore.Open(restoredDir, &kvstore.Options{FS: disk})
+			require.NoError(c.T, err)
+			_, err = restored.Get(ctx, "key")
+			require.NoError(c.T, errors.Join(err, restored.Close()), restoredDir)
+			_, err = disk.Stat("/node/former.discard")
+			require.ErrorIs(c.T, err, fs.ErrNotExist)
+		}
+		c.Settle()
+		_, err := c.Node(0).DB().Put(ctx, "key", []byte("v"), kvstore.All)
+		require.NoError(c.T, err)
+		c.Restart(3)
+		c.Settle()
+		c.Crash(2)
+		time.Sleep(2 * time.Minute)
+		restartAndCheck("/after-replacement")
+
+		require.NoError(c.T, c.Node(2).DB().Shutdown(ctx))
+		c.Stop(2)
+		time.Sleep(5 * time.Second)
+		restartAndCheck("/after-shutdown")
+
+		c.Crash(2)
+		time.Sleep(10 * time.Minute)
+		restartAndCheck("/after-crash")
+	})
+}
+
 // TestSimRejoinBounded: however often a node rejoins, one old directory is kept, with its cold tables.
 func TestSimRejoinBounded(t *testing.T) {
 	configured(t, kvtest.Options{Nodes: 2}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {
