@@ -92,3 +92,8 @@ func TestNameInAHashMayHaveTheReplacementCharacter(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, want, got.Value)
 }
+
+func TestRegisterWithSeveralValuesIsRefused(t *testing.T) {
+	_, err := readFirst(`{"key":"a","type":"map","content":{"register:city":["Oslo","Bern"]}}`, Options{})
+	require.ErrorContains(t, err, `the field "register:city" has several values`)
+}
