@@ -27,8 +27,9 @@ func undoCommand(out *output) *cobra.Command {
 
 Keys that were written between the two times get their earlier value again, or
 are deleted, while the cluster serves. That includes counters, sets and maps.
-Keys that have changed since are listed and skipped. The users' own writes in the
-period are reverted too, including logouts and deletion requests.
+Keys that have changed since are listed and skipped, and the exit code is then 11,
+except in a dry run. The users' own writes in the period are reverted too,
+including logouts and deletion requests.
 
 A relative time such as 15m needs --dry-run, which prints the command with
 absolute times. That command is safe to repeat.`,
@@ -158,5 +159,8 @@ func printUndoResults(out *output, group *groupFlag, done []backup.Undone, dry b
 		"skipped":  counts[backup.Skipped],
 		"dry_run":  dry,
 	}, text)
+	if err == nil && !dry && counts[backup.Skipped] > 0 {
+		return exitf(exitRefused, "the keys listed as skipped were not reverted; check them, and correct them yourself if necessary")
+	}
 	return err
 }
