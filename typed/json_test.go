@@ -1,6 +1,7 @@
 package typed_test
 
 import (
+	"log"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -32,20 +33,38 @@ func TestStringsThatAreNotUTF8AreRefused(t *testing.T) {
 	}
 
 	carts := typed.New[cart](db, nil)
-	for _, stored := range []string{"{\"Owner\":\"caf\xe9\"}", `{"Owner":"\ud83d"}`} {
-		_, err := db.Put(ctx, "k", []byte(stored))
-		require.NoError(t, err)
-		_, err = carts.Get(ctx, "k")
-		require.ErrorIs(t, err, kvstore.ErrWrongType)
-		_, err = carts.Update(ctx, "k", add("milk"))
-		require.ErrorIs(t, err, kvstore.ErrWrongType)
-	}
-
 	_, err := carts.Put(ctx, "k", cart{Owner: "\ufffd<é"})
 	require.NoError(t, err)
 	got, err := carts.Get(ctx, "k")
 	require.NoError(t, err)
 	require.Equal(t, "\ufffd<é", got.Owner)
+}
+
+func TestStoredInvalidUnicodeIsReadButNotAltered(t *testing.T) {
+	ctx := t.Context()
+	db := open(t, nil)
+	orders := typed.New[order](db, nil)
+	for _, invalid := range []string{"\xe9", `\ud83d`, `\ude00`} {
+		text := `"a` + invalid + `"`
+		stored := `{"Name":` + text + `}`
+		_, err := db.Put(ctx, "k", []byte(stored))
+		require.NoError(t, err)
+		got, err := orders.Get(ctx, "k")
+		require.NoError(t, err)
+		require.Equal(t, "a\ufffd", got.Name)
+
+		for _, stored := range []string{stored, `{"ByName":{` + text + `:{"ID":1}},"X":1}`} {
+			_, err = db.Put(ctx, "k", []byte(stored))
+			require.NoError(t, err)
+			_, err = orders.Update(ctx, "k", func(*order) error { return nil })
+			require.ErrorIs(t, err, kvstore.ErrWrongType)
+			require.ErrorContains(t, err, "not valid Unicode")
+		}
+
+		unknown := text + `:{` + text + `:` + text + `}`
+		rest := `"Lines":[{"ID":1,` + unknown + `}],` + unknown + `}`
+		checkUpdate(t, `{"Name":"\ufffd",`+rest, "{\"Name\":\"\ufffdb\","+rest, func(o *order) { o.Name += "b" })
+	}
 }
 
 // firstByte panics on an empty value.
@@ -57,7 +76,7 @@ func (firstByte) Decode(b []byte) (byte, error) { return b[0], nil }
 func TestMirrorSurvivesPanics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
-		db := open(t, &kvstore.Options{Conflicts: kvstore.MergeFunc(func(_, _ []byte) []byte { panic("merge") })})
+		db := open(t, &kvstore.Options{Conflicts: kvstore.MergeFunc(func(_, _ []byte) []byte { panic("a value") })})
 		g := kvstore.Group("g")
 		_, err := db.Put(ctx, g.Key("a"), nil)
 		require.NoError(t, err)
@@ -66,10 +85,15 @@ func TestMirrorSurvivesPanics(t *testing.T) {
 		defer m.Close()
 		require.ErrorContains(t, m.Err(), "the codec panicked")
 
+		lines := make(logLines, 100)
+		defer log.SetOutput(log.Writer())
+		log.SetOutput(lines)
 		_, err = db.Put(ctx, g.Key("a"), []byte("a sibling"))
 		require.NoError(t, err)
 		time.Sleep(2 * time.Second)
 		require.ErrorContains(t, m.Err(), "the merge function panicked")
+		require.Len(t, lines, 1)
+		require.NotContains(t, <-lines, "a value", "the panic's text may quote a value")
 
 		require.NoError(t, db.Delete(ctx, g.Key("a")))
 		_, err = db.Put(ctx, g.Key("a"), []byte("b"))

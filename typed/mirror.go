@@ -56,6 +56,9 @@ type Mirror[T any] struct {
 	stop   context.CancelCauseFunc
 	loaded chan struct{} // closed once the initial load is complete
 	ended  chan struct{} // closed when watchLoop has returned
+	group  kvstore.Group
+	// hasWarned is true from a logged failure until the mirror has caught up again. Only watchLoop uses it.
+	hasWarned bool
 
 	mu struct {
 		sync.Mutex
@@ -105,7 +108,8 @@ func (m *Mirror[T]) keepCachedTimeFresh(ctx context.Context) {
 // ctx limits only the initial load. The mirror keeps running until it or kv is closed.
 //
 // A value that cannot be decoded does not make NewMirror fail, so that one bad write cannot keep a service from
-// starting. The mirror logs a warning to slog.Default, and Err returns the cause.
+// starting. The mirror logs a warning to slog.Default, and Err returns the cause. It also logs once when its watch
+// fails, as when the group has outgrown kvstore.Options.WatchBytes.
 func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group kvstore.Group) (*Mirror[T], error) {
 	if ctx == nil {
 		return nil, fmt.Errorf("%w: nil context", kvstore.ErrInvalid)
@@ -113,9 +117,10 @@ func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group 
 	m := newMirror[T]()
 	life, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	m.stop = stop
+	m.group = kvstore.Group(strings.Clone(string(group)))
 	values := New(kv, codec)
 	values.codec = recoveringCodec[T]{values.codec}
-	go m.watchLoop(life, values, kvstore.Group(strings.Clone(string(group))))
+	go m.watchLoop(life, values)
 	select {
 	case <-m.loaded:
 		return m, nil
@@ -216,18 +221,19 @@ func (m *Mirror[T]) Close() error {
 }
 
 // watchLoop watches the group. Once the group has been loaded, it restarts the watch after retryable errors.
-func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T], group kvstore.Group) {
+func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T]) {
 	defer close(m.ended)
 	var keeper sync.WaitGroup
 	keeper.Go(func() { m.keepCachedTimeFresh(ctx) })
 	defer keeper.Wait()
 	defer m.stop(nil)
 	for {
-		err := m.applyEvents(values.Watch(ctx, group, kvstore.Heartbeat))
+		err := m.applyEvents(values.Watch(ctx, m.group, kvstore.Heartbeat))
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
 		m.setFailed(err)
+		m.warnOfFailure(err)
 		// A merge function that panics ends the watch with ErrWrongType, but only until the key is corrected.
 		mayRecover := kvstore.Retryable(err) || errors.Is(err, kvstore.ErrWrongType)
 		if ctx.Err() != nil || m.asOf.Load() == nil || !mayRecover {
@@ -258,6 +264,9 @@ func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
 			m.removeEntry(e.Name())
 		case e.Kind == kvstore.Stale:
 			m.setStale(e.Cause)
+			if e.Cause != nil && !kvstore.Retryable(e.Cause) {
+				m.warnOfFailure(e.Cause)
+			}
 		case e.Kind == kvstore.CaughtUp:
 			for name := range unconfirmed {
 				m.removeEntry(name)
@@ -265,6 +274,7 @@ func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
 			unconfirmed = nil
 			m.setFailed(nil)
 			m.setStale(nil)
+			m.hasWarned = false
 			m.markCaughtUp(e.AsOf)
 		}
 	}
@@ -283,6 +293,21 @@ func (m *Mirror[T]) markCaughtUp(asOf time.Time) {
 		m.entries.Load().shared = true
 		close(m.loaded)
 	}
+}
+
+// warnOfFailure logs that the mirror no longer follows its group, since readers just see old values.
+func (m *Mirror[T]) warnOfFailure(err error) {
+	// Until the group is loaded, NewMirror returns the error.
+	isLoaded := m.asOf.Load() != nil
+	if !isLoaded || m.hasWarned || errors.Is(err, kvstore.ErrClosed) {
+		return
+	}
+	m.hasWarned = true
+	if errors.Is(err, kvstore.ErrWrongType) {
+		// The panic's text may quote a value.
+		err = errors.New("the merge function panicked; Mirror.Err tells more")
+	}
+	slog.Warn("typed: a mirror has failed, and keeps its last values", "group", string(m.group), "err", err)
 }
 
 // warnOfBadValue logs that a value cannot be decoded or has a conflict. The problem could otherwise go unnoticed,

@@ -199,6 +199,60 @@ func TestAMirrorWarnsOfBadValuesOnceEach(t *testing.T) {
 	})
 }
 
+func TestAnOutgrownMirrorIsReported(t *testing.T) {
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.WatchBytes = 64 << 10 }}
+	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Ready()
+		t, db, ctx := c.T, c.Node(0).DB(), context.Background()
+		lines := make(logLines, 100)
+		defer log.SetOutput(log.Writer())
+		log.SetOutput(lines)
+		statusWarns := func() bool {
+			status, err := db.Status(ctx)
+			require.NoError(t, err)
+			return strings.Contains(fmt.Sprint(status.Problems), "watches")
+		}
+		m, err := typed.NewMirror[int](ctx, db, nil, limits)
+		require.NoError(t, err)
+		defer m.Close()
+
+		for range 2 {
+			put(t, db, "large", "1"+strings.Repeat(" ", 100<<10))
+			for range 6 {
+				time.Sleep(15 * time.Second)
+				require.True(t, statusWarns())
+			}
+			_, err = typed.NewMirror[int](ctx, db, nil, limits)
+			require.ErrorIs(t, err, kvstore.ErrOverloaded)
+			require.Len(t, lines, 1)
+			require.Regexp(t, `WARN typed: a mirror has failed.*group=limits.*WatchBytes`, <-lines)
+
+			require.NoError(t, db.Delete(ctx, limits.Key("large")))
+			time.Sleep(time.Minute)
+			require.NoError(t, m.Err())
+			require.False(t, statusWarns())
+		}
+	})
+}
+
+func TestAMirrorWarnsOfARefusalButNotOfClosing(t *testing.T) {
+	withMirrors(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
+		lines := make(logLines, 100)
+		defer log.SetOutput(log.Writer())
+		log.SetOutput(lines)
+		mirror(c.Node(0)).Close()
+		mirror(c.Node(1))
+		mirror(hopeless{c.Node(0)})
+		c.Stop(1)
+		require.Empty(c.T, lines)
+
+		c.Partition([]int{0}, []int{2})
+		time.Sleep(30 * time.Second)
+		require.Len(c.T, lines, 1)
+		require.Contains(c.T, <-lines, "err=refused")
+	})
+}
+
 // crowded is a node whose first watch ends as soon as it has caught up.
 type crowded struct {
 	*kvtest.Node

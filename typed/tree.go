@@ -8,16 +8,18 @@ import (
 
 // A node is a JSON value, with its fields or elements.
 type node struct {
-	text     jsontext.Value
-	name     string // set if the node is a field of an object
-	children []*node
+	text jsontext.Value
+	name string // set if the node is a field of an object
+	// quotedName is the name as it was written. It differs from name in more than quoting if it is not valid Unicode.
+	quotedName []byte
+	children   []*node
 	// offset is the decoder's input offset just before it reads the value.
 	offset int64
 }
 
 // parse returns the tree of a JSON text. The tree refers to b.
 func parse(b []byte) (*node, error) {
-	return parseNode(jsontext.NewDecoder(bytes.NewReader(b), jsonOptions), b)
+	return parseNode(jsontext.NewDecoder(bytes.NewReader(b), decodeOptions), b)
 }
 
 func parseNode(d *jsontext.Decoder, b []byte) (*node, error) {
@@ -28,28 +30,37 @@ func parseNode(d *jsontext.Decoder, b []byte) (*node, error) {
 	}
 	if kind := first.Kind(); kind == '{' || kind == '[' {
 		for d.PeekKind() != '}' && d.PeekKind() != ']' {
-			name := ""
+			var name string
+			var quotedName []byte
 			if kind == '{' {
+				start := d.InputOffset()
 				token, err := d.ReadToken()
 				if err != nil {
 					return nil, err
 				}
 				name = token.String()
+				quotedName = textSince(d, b, start)
 			}
 			child, err := parseNode(d, b)
 			if err != nil {
 				return nil, err
 			}
 			child.name = name
+			child.quotedName = quotedName
 			n.children = append(n.children, child)
 		}
 		if _, err := d.ReadToken(); err != nil {
 			return nil, err
 		}
 	}
-	// The offset is the end of the previous token, so a separator may precede the value.
-	n.text = bytes.TrimLeft(b[n.offset:d.InputOffset()], ",: \t\r\n")
+	n.text = textSince(d, b, n.offset)
 	return n, nil
+}
+
+// textSince returns what d has read of b since the given offset.
+func textSince(d *jsontext.Decoder, b []byte, offset int64) []byte {
+	// The offset is the end of the previous token, so a separator may precede the text.
+	return bytes.TrimLeft(b[offset:d.InputOffset()], ",: \t\r\n")
 }
 
 func (n *node) isObject() bool { return n != nil && n.text.Kind() == '{' }
@@ -105,8 +116,7 @@ func (n *node) appendTo(b []byte, omit func(*node) bool) []byte {
 			b = append(b, ',')
 		}
 		if n.isObject() {
-			// Quoting cannot fail, because the decoder has checked the name.
-			b, _ = jsontext.AppendQuote(b, child.name)
+			b = append(b, child.quotedName...)
 			b = append(b, ':')
 		}
 		b = child.appendTo(b, omit)
