@@ -109,6 +109,42 @@ type copyOfBucket struct {
 	promised, taken time.Time
 }
 
+// timeOwed returns the time that the copy must be able to restore. That is the promised time, unless it is from before
+// Keep. Such a time stays only while it is the latest, which may end while the status is on its way.
+func (c copyOfBucket) timeOwed(keep time.Duration, contents backup.Contents) time.Time {
+	if keep == 0 || c.taken.Sub(c.promised) <= keep {
+		return c.promised
+	}
+	// Pruning may leave a gap instead of a later start. It deletes base backups first, and the oldest times need none.
+	isInGap := slices.ContainsFunc(contents.Gaps, func(g kvstore.Gap) bool {
+		return g.After.Before(c.promised) && g.Before.After(c.promised)
+	})
+	if isInGap || contents.RestorableFrom.After(c.promised) {
+		return contents.RestorableUntil
+	}
+	return c.promised
+}
+
+func TestOnlyALaterStateReplacesAPromiseFromBeforeKeep(t *testing.T) {
+	at := func(second int64) time.Time { return time.Unix(second, 0) }
+	withGap := backup.Contents{RestorableFrom: at(1), RestorableUntil: at(78), Gaps: []kvstore.Gap{{After: at(5), Before: at(77)}}}
+	for name, c := range map[string]struct {
+		keep           time.Duration
+		contents       backup.Contents
+		promised, want int64
+	}{
+		"pruned with all earlier times": {15 * time.Second, backup.Contents{RestorableFrom: at(77), RestorableUntil: at(78)}, 51, 78},
+		"pruned before earlier times":   {15 * time.Second, withGap, 51, 78},
+		"not pruned":                    {15 * time.Second, withGap, 5, 5},
+		"lost within Keep":              {15 * time.Second, withGap, 70, 70},
+		"lost within the default Keep":  {0, withGap, 51, 51},
+		"lost with no later state":      {15 * time.Second, backup.Contents{RestorableFrom: at(1), RestorableUntil: at(5)}, 51, 51},
+	} {
+		copied := copyOfBucket{promised: at(c.promised), taken: at(78)}
+		require.Equal(t, at(c.want), copied.timeOwed(c.keep, c.contents), name)
+	}
+}
+
 var bucketFaults = []fault{
 	{"slow bucket", 1, 10 * time.Second, 0, bucket, spoil(kvtest.BucketFaults{Delay: 700 * time.Millisecond})},
 	{"bucket away", 1, time.Minute, 0, bucket, spoil(kvtest.BucketFaults{Away: true})},
@@ -196,10 +232,7 @@ func (s *sim) readCopy(c copyOfBucket) {
 	require.NoError(s.T, err, story)
 	contents, err := opened.Check(ctx)
 	require.NotErrorIs(s.T, err, kvstore.ErrCorrupt, story)
-	// A time from before Keep stays only while it is the latest, which may end while the status is on its way.
-	if keep := s.archive.Keep; keep != 0 && c.taken.Sub(c.promised) > keep && contents.RestorableFrom.After(c.promised) {
-		c.promised = contents.RestorableUntil
-	}
+	c.promised = c.timeOwed(s.archive.Keep, contents)
 	times := []time.Time{c.promised}
 	for range 12 {
 		if k := oneOf(s.dice, s.keys...); len(k.ops) > 0 {
