@@ -6,6 +6,8 @@ import (
 	"net"
 	"slices"
 	"sync"
+
+	"example.com/kvstore/internal/web"
 )
 
 // A connLimiter limits the number of a Server's connections. At the limit, it evicts an idle or unauthenticated
@@ -23,9 +25,6 @@ type connLimiter struct {
 
 // probeReserveDivisor sets the share of the connection limit that is reserved for health probes: one sixteenth.
 const probeReserveDivisor = 16
-
-// connContextKey is the key of a request's net.Conn in its context.
-type connContextKey struct{}
 
 func newConnLimiter(limit int) *connLimiter {
 	cs := &connLimiter{limit: limit}
@@ -88,36 +87,6 @@ func (l *connLimiter) abortAll() {
 	all := slices.Collect(maps.Keys(l.mu.open))
 	l.mu.Unlock()
 	for _, c := range all {
-		abortConn(c)
-	}
-}
-
-// abortConn closes c without a TLS close_notify alert. The alert would block on a client that is not reading, and
-// would make a truncated response look complete.
-func abortConn(c net.Conn) {
-	// No further cleanup is needed here. The http.Server notices the close and calls its ConnState hook.
-	_ = underlyingConn(c).Close()
-}
-
-// setResetOnClose sets whether closing c sends a TCP reset, which the client sees as an error. The setting also
-// applies when c is closed because the process exits.
-func setResetOnClose(c net.Conn, reset bool) {
-	linger := -1
-	if reset {
-		linger = 0
-	}
-	if tcp, ok := underlyingConn(c).(*net.TCPConn); ok {
-		_ = tcp.SetLinger(linger) // fails only if c is closed
-	}
-}
-
-// underlyingConn returns the connection beneath TLS and any other wrappers.
-func underlyingConn(c net.Conn) net.Conn {
-	for {
-		wrapper, ok := c.(interface{ NetConn() net.Conn })
-		if !ok {
-			return c
-		}
-		c = wrapper.NetConn()
+		web.AbortConn(c)
 	}
 }

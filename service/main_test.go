@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -92,6 +93,19 @@ func launch(t *testing.T, given *Options, setup setupFunc) *instance {
 	case <-in.done:
 	}
 	return in
+}
+
+// withAdminPort sets a free address for the admin port, and returns a function that gives an instance for that port.
+func withAdminPort(t *testing.T, o *Options) func(*instance) *instance {
+	var logged logBuffer
+	o.AdminAddr = "127.0.0.1:0"
+	o.Node.Logger = slog.New(slog.NewTextHandler(&logged, nil))
+	announcement := regexp.MustCompile(`console" http=(\S+)\n`)
+	return func(in *instance) *instance {
+		require.Eventually(t, func() bool { return announcement.MatchString(logged.String()) }, patience, time.Millisecond)
+		scheme, _, _ := strings.Cut(in.url, ":")
+		return &instance{t: t, client: in.client, url: scheme + "://" + announcement.FindStringSubmatch(logged.String())[1]}
+	}
 }
 
 // launchReady is like launch, but waits until /readyz passes.

@@ -32,7 +32,7 @@ func TestNoVariables(t *testing.T) {
 	require.Equal(t, "127.0.0.1:8080", addr)
 	require.Empty(t, receive(t, nodes).Addr())
 	in.expect("/anything", "", http.StatusNotFound)
-	in.expect("/console/", "", http.StatusOK)
+	in.expect("/console/", "", http.StatusForbidden)
 	in.stop()
 	require.NoError(t, in.wait())
 
@@ -129,6 +129,7 @@ func TestBadVariables(t *testing.T) {
 		"HTTP=off":                    `KVSTORE_HTTP: "off" is not an address such as`,
 		"HTTP=http://localhost":       "KVSTORE_HTTP: ",
 		"HTTP=127.0.0.1:70000":        "KVSTORE_HTTP: ",
+		"ADMIN_HTTP=8081":             `KVSTORE_ADMIN_HTTP: "8081" is not an address such as`,
 		"DRAIN=5":                     `KVSTORE_DRAIN: "5" is not a duration`,
 		"DRAIN=-1s":                   "KVSTORE_DRAIN",
 		"DRAIN=30s":                   "raise KVSTORE_STOP_WITHIN",

@@ -58,7 +58,7 @@ func stepsOf(t *testing.T, page string) (steps []step) {
 	return steps
 }
 
-// freePorts gives a prefix that makes a free port with each of the digits 1 to 4, as the tutorial's 747 and 808 do.
+// freePorts gives a prefix that makes a free port with each of the digits 1 to 8, as the tutorial's 747 and 808 do.
 // The ports are below those that the system hands out by itself.
 func freePorts(t *testing.T, from int) int {
 	isFree := func(port int) bool {
@@ -66,7 +66,7 @@ func freePorts(t *testing.T, from int) int {
 		return err == nil && l.Close() == nil
 	}
 	for prefix := from; prefix < 3200; prefix++ {
-		if isFree(10*prefix+1) && isFree(10*prefix+2) && isFree(10*prefix+3) && isFree(10*prefix+4) {
+		if !slices.ContainsFunc([]int{1, 2, 3, 4, 5, 6, 7, 8}, func(digit int) bool { return !isFree(10*prefix + digit) }) {
 			return prefix
 		}
 	}

@@ -12,7 +12,7 @@ scrape_configs:
         selectors: [{role: pod, label: app=shop}]
     relabel_configs:
       # Pods that are not ready stay in, since their metrics tell why.
-      - {action: keep, source_labels: [__meta_kubernetes_pod_container_port_name], regex: http}
+      - {action: keep, source_labels: [__meta_kubernetes_pod_container_port_name], regex: admin}
       - {action: drop, source_labels: [__meta_kubernetes_pod_phase], regex: Succeeded|Failed}
       # The name of a pod outlasts its address.
       - {source_labels: [__meta_kubernetes_pod_name], target_label: instance}

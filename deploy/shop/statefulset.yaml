@@ -36,6 +36,8 @@ spec:
             - name: KVSTORE_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: KVSTORE_HTTP, value: ":8080"}
+            # No Service leads to this port, which has the status, the metrics and the console.
+            - {name: KVSTORE_ADMIN_HTTP, value: ":8081"}
             # Requests still arrive for a moment after SIGTERM.
             - {name: KVSTORE_DRAIN, value: 3s}
             - {name: KVSTORE_DIR, value: /data}
@@ -53,6 +55,7 @@ spec:
             - {name: KVSTORE_ADMIN_TOKEN_FILE, value: /etc/shop/admin-token}
           ports:
             - {name: http, containerPort: 8080}
+            - {name: admin, containerPort: 8081}
           startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 1

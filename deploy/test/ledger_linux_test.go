@@ -172,7 +172,8 @@ func (l *ledger) checkOwners() error {
 	if addrs == nil {
 		return errors.New("the service leads nowhere")
 	}
-	r, err := http.NewRequest("GET", "http://"+addrs[0]+"/status", nil)
+	pod, _, _ := strings.Cut(addrs[0], ":")
+	r, err := http.NewRequest("GET", "http://"+pod+":8081/status", nil)
 	if err != nil {
 		return err
 	}

@@ -91,7 +91,7 @@ func deployNotes(k *cluster, b *bucket, production string) {
 
 // requireGrantOfPrometheus requires that the page's token for Prometheus opens the metrics.
 func requireGrantOfPrometheus(k *cluster) {
-	url := "http://" + k.pod("notes-0").addr + ":8080/metrics"
+	url := "http://" + k.pod("notes-0").addr + ":8081/metrics"
 	succeed(k.t, k.command(`curl -fsS -H "Authorization: Bearer $(cat secrets/metrics-token)" `+url), patience)
 }
 

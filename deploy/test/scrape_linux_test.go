@@ -73,7 +73,7 @@ func TestPrometheusFindsTheShop(t *testing.T) {
 			kept[l["instance"]+" "+l["__address__"]+l["__metrics_path__"]] = true
 		}
 	}
-	require.Equal(t, []string{"shop-0 127.0.0.1:8080/metrics", "shop-abc 127.0.0.2:8080/metrics"}, slices.Sorted(maps.Keys(kept)))
+	require.Equal(t, []string{"shop-0 127.0.0.1:8081/metrics", "shop-abc 127.0.0.2:8081/metrics"}, slices.Sorted(maps.Keys(kept)))
 }
 
 // selectorOf gives the label by which a job's kubernetes_sd_configs select pods. They must have no other field than these.
