@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -47,6 +48,31 @@ func TestHandshakeKeys(t *testing.T) {
 		}
 		require.ErrorIs(t, a, tt.want, "dialer with %q, acceptor with %q", tt.a, tt.b)
 		require.ErrorIs(t, b, tt.want, "dialer with %q, acceptor with %q", tt.a, tt.b)
+	}
+}
+
+func TestSecondKeyIsAcceptedButNeverPresented(t *testing.T) {
+	cfg := func(keys string) Config {
+		first, second, _ := strings.Cut(keys, ",")
+		return Config{Identity: identity("n"), ClusterKey: []byte(first), SecondClusterKey: []byte(second)}
+	}
+	for _, tt := range []struct {
+		dialer, acceptor string
+		want             error
+	}{
+		{"old", "old,new", nil},
+		{"old,new", "old", nil},
+		{"old,new", "new,old", nil},
+		{"new", "old, new\n", nil},
+		{"new,old", "old", ErrBadKey},
+		{"other", "old,new", ErrBadKey},
+		{"", "old,new", ErrBadKey},
+	} {
+		dialer, acceptor := cfg(tt.dialer), cfg(tt.acceptor)
+		dialerErr, acceptorErr := shakeOver(dialer, acceptor)
+		require.ErrorIs(t, dialerErr, tt.want, tt)
+		require.ErrorIs(t, acceptorErr, tt.want, tt)
+		require.Equal(t, tt.want == nil, acceptor.acceptsKey(dialer.ClusterKey), "the network in memory: %v", tt)
 	}
 }
 

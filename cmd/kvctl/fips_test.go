@@ -52,6 +52,7 @@ func TestStrictFIPSMode(t *testing.T) {
 		for _, o := range []kvstore.Options{
 			{ClientToken: "short", Listen: "127.0.0.1:0"},
 			{AdminToken: "short", Listen: "127.0.0.1:0"},
+			{ClusterKey: []byte(secretText), SecondClusterKey: []byte("short" + strings.Repeat(" ", 16)), Listen: "127.0.0.1:0"},
 			{Grants: []kvstore.Grant{{Name: "shop", Tokens: []string{"short"}}}},
 			{Archive: archive("short" + strings.Repeat(" ", 32))},
 		} {

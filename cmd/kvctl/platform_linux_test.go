@@ -39,6 +39,7 @@ type platform struct {
 	t      *testing.T
 	dir    string
 	env    []string
+	serve  []string // the command that starts a pod in dir
 	client http.Client
 	pods   []*pod // in the order of their creation
 
@@ -62,6 +63,7 @@ func newPlatform(t *testing.T, env ...string) *platform {
 		t.Skip("real processes")
 	}
 	p := &platform{t: t, dir: t.TempDir(), env: env, client: http.Client{Timeout: patience, Transport: &http.Transport{MaxIdleConnsPerHost: 8}}}
+	p.serve = []string{"kvctl", "serve"}
 	p.start(p.create(3)...)
 	return p
 }
@@ -103,7 +105,8 @@ func (p *platform) launch(pod *pod) {
 	for _, other := range p.pods {
 		seeds = append(seeds, other.listen)
 	}
-	cmd := exec.Command("kvctl", "serve")
+	cmd := exec.Command(p.serve[0], p.serve[1:]...)
+	cmd.Dir = p.dir
 	cmd.Env = append([]string{"KVSTORE_OWNERS=3", "KVSTORE_SEEDS=" + strings.Join(seeds, ","), "KVSTORE_EXPECT=3", "KVSTORE_NODE_ID=" + pod.name,
 		"KVSTORE_DIR=" + filepath.Join(p.dir, pod.name), "KVSTORE_LISTEN=" + pod.listen, "KVSTORE_HTTP=" + pod.http, "KVSTORE_REDIS=off"}, p.env...)
 	pod.process = launch.Start(p.t, pod.name, cmd)

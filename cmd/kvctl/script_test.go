@@ -29,7 +29,9 @@ import (
 
 const patience = time.Minute
 
-func TestMain(m *testing.M) { testscript.Main(m, map[string]func(){"kvctl": main}) }
+func TestMain(m *testing.M) {
+	testscript.Main(m, map[string]func(){"kvctl": main, "kvstore-service": serviceMain})
+}
 
 func TestScripts(t *testing.T) {
 	if runtime.GOOS == "windows" {

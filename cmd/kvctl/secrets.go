@@ -26,10 +26,10 @@ func (c *secretChecker) watch(cmd *cobra.Command) {
 			return
 		}
 		for _, f := range []*pflag.Flag{direct, file} {
-			check := func() { c.check("--"+f.Name, direct.Value.String()) }
+			check := func(string) { c.check("--"+f.Name, direct.Value.String()) }
 			f.Value = observedValue{f.Value, check}
 			if f.Changed {
-				check()
+				check("")
 			}
 		}
 	})
@@ -62,13 +62,13 @@ func (c *secretChecker) explain(err error) error {
 // An observedValue is a flag value that reports each change.
 type observedValue struct {
 	pflag.Value
-	changed func()
+	changed func(text string)
 }
 
 func (v observedValue) Set(text string) error {
 	err := v.Value.Set(text)
 	if err == nil {
-		v.changed()
+		v.changed(text)
 	}
 	return err
 }

@@ -33,7 +33,7 @@ func CheckDirectory(fsys vfs.FS, flag, value string) error {
 		dataDir = path.Join(value, "data")
 	case "cold-dir":
 	case "archive", "restore-from":
-		if strings.Contains(value, "://") || strings.HasPrefix(value, "file:/") {
+		if IsURL(value) {
 			// The URL of a bucket yields no path, and an invalid URL is reported when it is opened.
 			dir, _ = ParseDirectoryURL(value)
 			dataDir = dir

@@ -33,6 +33,17 @@ func BuildAgainstRelease(t testing.TB, source, version string, files ...string) 
 	})
 }
 
+// BuildReleasedKvctl returns the path of a released version's kvctl, which it caches like BuildAgainstRelease.
+func BuildReleasedKvctl(t testing.TB, version string) (program string) {
+	t.Helper()
+	commit := strings.TrimSpace(runReleasedScript(t, "--commit", version))
+	return cachedProgram(t, filepath.Join(commit+"-"+runtime.GOOS+"-"+runtime.GOARCH, "kvctl"), func() string {
+		dir := filepath.Join(UnpackRelease(t, version), "cmd", "kvctl")
+		RunGoCommand(t, dir, "build", "-trimpath", "-o", "kvctl")
+		return filepath.Join(dir, "kvctl")
+	})
+}
+
 // BuildAgainstSource compiles the program in programDir as a separate module, against the kvstore source in kvstoreDir. It
 // returns the binary's path. args lists build flags followed by file names.
 func BuildAgainstSource(t testing.TB, programDir, kvstoreDir string, args ...string) (program string) {
