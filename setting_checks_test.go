@@ -85,3 +85,11 @@ func TestOneOwnerBecomesThree(t *testing.T) {
 	_, err = db.Get(ctx, "key")
 	require.NoError(t, err)
 }
+
+func TestNoGrantHasTheSecondClusterKeyAsItsToken(t *testing.T) {
+	const second = "the next key of the cluster"
+	_, err := Open("", &Options{Listen: "127.0.0.1:0", ClusterKey: []byte("the key of the cluster"), SecondClusterKey: []byte(second),
+		Grants: []Grant{{Name: "shop", Tokens: []string{second}}}})
+	require.ErrorIs(t, err, ErrInvalid)
+	require.ErrorContains(t, err, "token")
+}

@@ -96,7 +96,7 @@ func TestTutorial(t *testing.T) {
 	steps = withWritesDuringRehearsal(t, steps, httpPorts)
 	// The nodes that get a directory from the commands declare a volume. The program alone does not.
 	steps = append(steps,
-		step{commands: "grep -l 'without Options.Persistent' n?.log || true\n"},
+		step{commands: "grep -l 'without KVSTORE_PERSISTENT' n?.log || true\n"},
 		step{commands: "grep -c Persistent main.go || true\n", output: "0"})
 	steps = append(steps, productionSteps(t, here.Replace(readPage(t, "deploying.md")))...)
 	runSteps(t, steps)

@@ -277,6 +277,7 @@ func ignoredVariable(name, value, says string) row {
 		cause: func(w *world) {
 			w.readsVariables = true
 			w.T.Setenv("KVSTORE_ADMIN_TOKEN", "a token that is long enough")
+			w.T.Setenv("KVSTORE_CLUSTER_KEY", "a key, without which the token gets a warning")
 			w.T.Setenv(name, value)
 			w.form(0)
 		},
