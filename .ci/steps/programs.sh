@@ -1,6 +1,6 @@
 # The steps that install third-party programs and test kvstore with them.
 
-# step_install installs the programs that the gateway, kvctl and alert tests need.
+# step_install installs the programs that the gateway, service, kvctl and alert tests need.
 step_install() {
 	local sudo= package=prometheus
 	((EUID == 0)) || sudo=sudo
@@ -16,15 +16,34 @@ step_install() {
 		show micromamba create -q -y -p "$valkey" -c conda-forge 'valkey-server>=9'
 		show $sudo ln -sf "$valkey/bin/valkey-server" /usr/local/bin
 	fi
-	# The package is only unpacked, since installing it would start a server.
+	# These packages are only unpacked, since installing them would start servers.
+	make_work
 	if ! command -v promtool >/dev/null; then
 		show $sudo apt-get update -qq
 		[[ -z "$(apt-cache show promtool 2>/dev/null)" ]] || package=promtool # Debian 13 and later package it separately.
-		make_work
-		(cd "$work" && show apt-get download -qq "$package" && dpkg-deb -x ./*.deb unpacked)
-		show $sudo install "$work/unpacked/usr/bin/promtool" /usr/local/bin
+		unpack "$package"
+		show $sudo install "$work/$package/usr/bin/promtool" /usr/local/bin
 	fi
+	if ! command -v haproxy >/dev/null || ! command -v nginx >/dev/null; then
+		show $sudo apt-get update -qq
+		unpack haproxy
+		unpack nginx
+		# HAProxy needs libraries that a base system lacks. Those of nginx are among them.
+		show $sudo env DEBIAN_FRONTEND=noninteractive apt-get satisfy -y -qq --no-install-recommends \
+			"$(dpkg-deb -f "$work"/haproxy_*.deb Depends)"
+		show $sudo install "$work/haproxy/usr/sbin/haproxy" "$work/nginx/usr/sbin/nginx" /usr/local/bin
+	fi
+	# The test of the manual's limits would be skipped without these.
+	show haproxy -v
+	show nginx -v
 }
+
+# unpack extracts the files of the Debian package $1 into $work/$1.
+unpack() (
+	cd "$work"
+	show apt-get download -qq "$1"
+	dpkg-deb -x "$1"_*.deb "$1"
+)
 
 # step_alerts checks that each alert fires when it should, and not on a healthy cluster.
 step_alerts() {
