@@ -10,7 +10,7 @@ spec:
   ports:
     - {name: nodes, port: 7470}
 ---
-# This port also serves the probes. Let an Ingress route only the shop's own paths to it.
+# This port also answers /livez and /readyz. Let an Ingress route only the shop's own paths to it.
 apiVersion: v1
 kind: Service
 metadata:

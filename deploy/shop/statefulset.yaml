@@ -56,15 +56,16 @@ spec:
           ports:
             - {name: http, containerPort: 8080}
             - {name: admin, containerPort: 8081}
+          # In a flood, probes of the other port would wait behind its callers.
           startupProbe:
-            httpGet: {path: /livez, port: http}
+            httpGet: {path: /livez, port: admin}
             periodSeconds: 1
             failureThreshold: 600
           livenessProbe:
-            httpGet: {path: /livez, port: http}
+            httpGet: {path: /livez, port: admin}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz, port: admin}
             periodSeconds: 2
             timeoutSeconds: 2
           resources:
