@@ -1,6 +1,6 @@
 #!/bin/bash
 # Measures every figure of RESULTS.md, at one commit and on one machine.
-# It needs Linux, Go, Valkey, Postgres, 12 GB of memory and an otherwise idle machine.
+# It needs Linux, Go, Valkey, Postgres, HAProxy, 12 GB of memory and an otherwise idle machine.
 set -eu -o pipefail
 
 all_parts=(handlers lasting nine light short client other-calls bulk large-sets hashes redis
@@ -151,6 +151,9 @@ measure_http() {
 	for limit in 128 1024 ""; do
 		run service -max-calls "$limit" -time 4s "${service_flags[@]}" || return
 	done
+	# This handler is slow enough that the callers and HAProxy have the CPU to send the whole flood.
+	run service -hash 2000000 -time 6s "${service_flags[@]}" || return
+	run service -hash 2000000 -haproxy -time 6s "${service_flags[@]}"
 }
 
 measure_size() {

@@ -21,8 +21,8 @@ const (
 	closedLoopCallers = 128
 )
 
-// A tally counts requests. Failed ones timed out, or got an error other than ErrOverloaded. Unsent ones were overdue
-// before the callers got to them, or found no connection.
+// A tally counts requests. Failed ones timed out, or got an error other than ErrOverloaded, such as HAProxy's. Unsent ones
+// were overdue before the callers got to them, or found no connection.
 type tally struct {
 	Served, Refused, Failed, Unsent int
 	// PeakPerNode is the most requests that were under way at once.
@@ -136,5 +136,10 @@ func (c *connection) put(addr string, deadline time.Time) int {
 		return 0
 	}
 	response.Body.Close()
+	if response.Close {
+		// The next request dials again.
+		c.Close()
+		c.Conn = nil
+	}
 	return response.StatusCode
 }
