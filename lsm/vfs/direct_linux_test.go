@@ -2,9 +2,11 @@ package vfs
 
 import (
 	"bytes"
+	"math"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -114,4 +116,54 @@ func TestAppendDirectLeavesAShortageToTheCache(t *testing.T) {
 	got, err := os.ReadFile(name)
 	require.NoError(t, err)
 	require.Equal(t, "abc", string(bytes.TrimRight(got, "\x00")))
+}
+
+func TestDirectWritersReuseTheirBuffer(t *testing.T) {
+	const size = 256 << 10
+	// The minimum is taken, because a collection empties a sync.Pool, and the race detector drops items at random.
+	least := uint64(math.MaxUint64)
+	for range 50 {
+		var before, after runtime.MemStats
+		var d directWriter
+		runtime.ReadMemStats(&before)
+		d.alignedBuffer(size)
+		d.close()
+		runtime.ReadMemStats(&after)
+		least = min(least, after.TotalAlloc-before.TotalAlloc)
+	}
+	require.Less(t, least, uint64(size))
+}
+
+// A file's last partial page stays in its buffer between appends, so a shared or stale buffer would corrupt it.
+func TestReusedDirectBufferHasOneOwner(t *testing.T) {
+	failed, _ := createForDirect(t)
+	junk := bytes.Repeat([]byte("x"), 2*directPage-1)
+	_, err := failed.AppendDirect(junk, 0)
+	require.NoError(t, err)
+	require.NoError(t, failed.direct.file.Close())
+	_, err = failed.AppendDirect(junk, int64(len(junk)))
+	require.Error(t, err)
+	require.NoError(t, failed.Close())
+	require.Error(t, failed.Close())
+
+	first, firstName := createForDirect(t)
+	second, secondName := createForDirect(t)
+	files := []*osFile{first, second}
+	texts := []string{"abc", "def"}
+	for i, f := range files {
+		_, err := f.WriteAt([]byte(texts[i][:1]), 0)
+		require.NoError(t, err)
+	}
+	for off := 1; off < len(texts[0]); off++ {
+		for i, f := range files {
+			taken, err := f.AppendDirect([]byte{texts[i][off]}, int64(off))
+			require.NoError(t, err)
+			require.True(t, taken)
+		}
+	}
+	for i, name := range []string{firstName, secondName} {
+		got, err := os.ReadFile(name)
+		require.NoError(t, err)
+		require.Equal(t, texts[i], string(bytes.TrimRight(got, "\x00")))
+	}
 }

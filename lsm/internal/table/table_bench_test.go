@@ -78,6 +78,7 @@ type discard struct{ vfs.File }
 func (discard) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }
 func (discard) WriteBack(int64, int64)                 {}
 func (discard) Sync() error                            { return nil }
+func (discard) Truncate(int64) error                   { return nil }
 
 func BenchmarkBuild(b *testing.B) {
 	recs := halfRandom(benchRecords, 1)
