@@ -2,8 +2,12 @@ package client_test
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"testing"
 
@@ -64,5 +68,63 @@ func TestRepliesOfMixedSizesKeepTheirBytes(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestLargePutsReuseTheirRequestBuffer(t *testing.T) {
+	db := open(t, kvstore.Options{})
+	cl := dial(t, db.Addr(), nil)
+	value := make([]byte, 30_000)
+	// The minimum is taken, because a collection empties a sync.Pool, and the race detector drops items at random.
+	bytesPerPut := func(kv kvstore.KV) int {
+		least := math.MaxInt
+		for range 200 {
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			_, err := kv.Put(ctx, "key", value)
+			runtime.ReadMemStats(&after)
+			require.NoError(t, err)
+			least = min(least, int(after.TotalAlloc-before.TotalAlloc))
+		}
+		return least
+	}
+	// The node copies the value of a client's request once. A new request buffer would be a second copy.
+	extra := bytesPerPut(cl) - bytesPerPut(db)
+	require.Less(t, extra, 2*len(value))
+}
+
+// A cancelled put may still be queued when the next one reuses its request buffer.
+func TestCancelledPutsKeepTheirBytes(t *testing.T) {
+	db := open(t, kvstore.Options{})
+	cl := dial(t, db.Addr(), nil)
+	const callers, putsPerCaller = 8, 30
+	valueOf := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, 10_000+100*i) }
+	var acknowledged [callers * putsPerCaller]bool
+	var running sync.WaitGroup
+	for caller := range callers {
+		running.Go(func() {
+			for i := caller * putsPerCaller; i < (caller+1)*putsPerCaller; i++ {
+				value := valueOf(i)
+				ctx, cancel := context.WithCancel(ctx)
+				if i%2 == 0 {
+					running.Go(cancel)
+				}
+				_, err := cl.Put(ctx, key(i), value)
+				cancel()
+				acknowledged[i] = err == nil
+				if i%2 != 0 {
+					assert.NoError(t, err)
+				}
+			}
+		})
+	}
+	running.Wait()
+	for i, isAcknowledged := range acknowledged {
+		it, err := db.Get(ctx, key(i))
+		if !isAcknowledged && errors.Is(err, kvstore.ErrNotFound) {
+			continue
+		}
+		require.NoError(t, err)
+		require.True(t, bytes.Equal(valueOf(i), it.Value), "value %d", i)
 	}
 }
