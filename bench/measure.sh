@@ -106,7 +106,7 @@ run_part() {
 	handlers)
 		measure handlers -suite handlers -rounds 3 &&
 			measure handlers-10kb -suite handlers -rounds 3 -warm 300ms -time 1s -workloads get,put -value 10000 -keys 1000 \
-				-systems kvstore,kvstore-tls,client,etcd,valkey-primary,valkey-pipelined
+				-systems kvstore,kvstore-cached,kvstore-tls,client,etcd,valkey-primary,valkey-pipelined,no-store
 		;;
 	lasting) measure lasting -suite sustained -rounds 3 -time 30s -systems kvstore,kvstore-cached,etcd -workloads put,get,count ;;
 	nine) measure nine -suite sustained -rounds 3 -systems kvstore -workloads get -nodes 9 -keys 1000000 -memory 16 -time 5s ;;
@@ -123,7 +123,7 @@ run_part() {
 		measure hashes -suite calls -systems client,valkey-primary \
 			-workloads hash-get-10,hash-set-10,hash-get-1000,hash-set-1000,hash-add-1000,cart
 		;;
-	redis) measure redis -suite redis -time 400ms -workloads "$common" ;;
+	redis) measure redis -suite redis -time 400ms -workloads "$common,pipeline-10,pipeline-common-10" ;;
 	overload-disk)
 		local wrapper=("$bench/cluster/throttled.sh" 10)
 		measure overload-disk -suite overload -rounds 1 -value 8000 -warm 8s -systems kvstore,etcd

@@ -67,9 +67,10 @@ var callWorkloads = []callWorkload{
 	{name: "get-1m", data: largeValueDataset(12, 1<<20), caller: statelessCaller(getRandomKey), callers: 6},
 }
 
-// callWorkloadNamed returns the entry of callWorkloads with the given name, which must exist.
+// callWorkloadNamed returns the entry of callWorkloads or pipelineWorkloads with the given name, which must exist.
 func callWorkloadNamed(name string) callWorkload {
-	return callWorkloads[slices.IndexFunc(callWorkloads, func(w callWorkload) bool { return w.name == name })]
+	all := slices.Concat(callWorkloads, pipelineWorkloads)
+	return all[slices.IndexFunc(all, func(w callWorkload) bool { return w.name == name })]
 }
 
 // statelessCaller returns a factory for callers that repeat call and keep no state between calls.

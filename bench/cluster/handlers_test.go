@@ -58,3 +58,20 @@ func TestHandlersReachTheStoreAndTheLoadChecksThem(t *testing.T) {
 func TestShortValuesDifferByKey(t *testing.T) {
 	require.Equal(t, "0000000042", string(newData(100, 10).value(nil, 42)))
 }
+
+func TestStoreCPUIsPairedWithinRounds(t *testing.T) {
+	var results []result
+	add := func(workload, system string, cpuByRound ...float64) {
+		for round, cpu := range cpuByRound {
+			c := cell{Round: round, Workload: workload, System: system}
+			results = append(results, result{cell: c, Suite: "handlers", outcome: outcome{CPU: cpu, OpsPerSecond: 1}})
+		}
+	}
+	add("get", emptySystem, 10, 20, 60)
+	add("get", "kvstore", 50, 25, 67)
+	add("count", "kvstore", 110, 120, 160)
+	add("put", "kvstore", 200, 200, 200)
+	tables := tabulate(results)
+	require.Regexp(t, `get +\| kvstore +\| 20 \(10 to 60\) +\| 7 \(5 to 40\) +\|\n`, tables)
+	require.Regexp(t, `count +\| kvstore +\| 20 \(10 to 60\) +\| 100 +\|\n\n`, tables, "the put has no baseline, and so no row")
+}

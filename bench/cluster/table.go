@@ -59,7 +59,7 @@ func tabulate(results roundResults) string {
 	for _, all := range meter.GroupBy(results, func(r result) string { return r.Setting }) {
 		fmt.Fprintf(&b, "%s Medians, with the lowest and highest round.\n\n", all[0].Setting)
 		good := slices.DeleteFunc(slices.Clone(all), func(r result) bool { return r.Failure != "" })
-		var ratios, contrasts, steady, events table
+		var ratios, contrasts, storeCPU, steady, events table
 		contrasts.addSelfComparisons(good)
 		for _, row := range meter.GroupBy(good, func(r result) string { return r.Workload }) {
 			cells := meter.GroupBy(row, func(r result) string { return r.System })
@@ -69,6 +69,9 @@ func tabulate(results roundResults) string {
 					continue
 				}
 				steady.addCosts(rs)
+				if suites[rs[0].Suite].inHandlers && rs[0].System != emptySystem {
+					storeCPU.addStoreCPU(rs, good)
+				}
 				for _, peer := range cells {
 					compared := suites[rs[0].Suite].compares(peerComparison{rs[0].Workload, rs[0].System, peer[0].System})
 					if systems[rs[0].System].ours && !systems[peer[0].System].ours && compared {
@@ -80,7 +83,7 @@ func tabulate(results roundResults) string {
 				}
 			}
 		}
-		for _, t := range []table{ratios, contrasts, steady, events} {
+		for _, t := range []table{ratios, contrasts, storeCPU, steady, events} {
 			b.WriteString(t.String())
 		}
 		for _, r := range all {
@@ -117,6 +120,29 @@ func (t *table) addRatio(ours, peer roundResults) {
 	t.Head = []string{"workload", "system", "ops/s", "peer", "ops/s", "ratio"}
 	t.Add(ours[0].Workload, ours[0].System, meter.Short(meter.Median(ours.rates())),
 		peer[0].System, meter.Short(meter.Median(peer.rates())), meter.Ranged(ratios))
+}
+
+// addStoreCPU adds the CPU time of a request in rs beyond that of the handler without a store. It looks for that
+// handler's result of the same round in all.
+func (t *table) addStoreCPU(rs, all roundResults) {
+	workload := rs[0].Workload
+	if workload == "count" {
+		// Counters cannot be checked without a store. A get also sends no body, and receives a short one by default.
+		workload = "get"
+	}
+	var without, beyond []float64
+	for _, r := range rs {
+		baseline := cell{Round: r.Round, Workload: workload, System: emptySystem, Setting: r.Setting}
+		if i := slices.IndexFunc(all, func(b result) bool { return b.cell == baseline }); i >= 0 {
+			without = append(without, all[i].CPU)
+			beyond = append(beyond, r.CPU-all[i].CPU)
+		}
+	}
+	if len(beyond) == 0 {
+		return
+	}
+	t.Head = []string{"workload", "system", "CPU us/op without a store", "CPU us/op beyond that"}
+	t.Add(rs[0].Workload, rs[0].System, meter.Ranged(without), meter.Ranged(beyond))
 }
 
 func (t *table) addCosts(rs roundResults) {
