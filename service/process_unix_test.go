@@ -88,6 +88,25 @@ func TestIdleConnectionsLeaveDescriptors(t *testing.T) {
 	in.expect("/readyz", "", http.StatusOK)
 }
 
+func TestConnectionsStayWhileDescriptorsAreFree(t *testing.T) {
+	_, in, _ := startChild(t)
+	var pool []net.Conn
+	for range childFileLimit / 2 {
+		pool = append(pool, in.send(""))
+	}
+	// Connections are accepted in order, so this answer shows that the server has seen the whole pool.
+	in.expect("/readyz", "", http.StatusOK)
+	for range 2 {
+		for _, conn := range pool {
+			_, err := io.WriteString(conn, "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+			require.NoError(t, err)
+			response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+			require.NoError(t, err)
+			require.NoError(t, response.Body.Close())
+		}
+	}
+}
+
 // A proxy such as nginx speaks HTTP/1.0, in which only a reset shows that a response is incomplete.
 func TestCutScanEndsWithAnError(t *testing.T) {
 	child, in, _ := startChild(t)
