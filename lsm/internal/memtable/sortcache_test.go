@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -50,6 +51,34 @@ func TestCursorAgainstView(t *testing.T) {
 			}
 			require.Greater(t, inOrder, 5)
 		})
+	}
+}
+
+// A large record has a slab of its own, and must still lose to a later small one for its key.
+func TestCursorFindsTheNewestOfMixedSizes(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	m := newTable(4 << 20)
+	defer m.Free()
+	for i := range uint64(3000) {
+		m.Apply(record(i, "filler", 1, ""))
+	}
+	for stamp := uint64(2); stamp < 500; {
+		m.buildSortCache()
+		for range 20 {
+			size := []int{1, 40_000}[r.IntN(2)]
+			m.Apply(record(r.Uint64N(5), "key", stamp, strings.Repeat("v", size)))
+			stamp++
+		}
+		c := m.Cursor(0, math.MaxUint32)
+		require.NotZero(t, c.cached.Len(), "the cursor does not use the sort cache")
+		var got base.Record
+		for c.Next(&got) {
+			want, _ := m.Get(got.Token, got.Key)
+			if got.Max != want.Max {
+				t.Fatalf("the cursor has %v for token %d, but the newest record is %v", got.Max, got.Token, want.Max)
+			}
+		}
+		c.Close()
 	}
 }
 
