@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"example.com/kvstore"
@@ -32,6 +33,9 @@ var (
 var (
 	ctx   = context.Background()
 	nodes = map[string]*kvstore.DB{}
+	disks = map[string]*vfs.Mem{}
+	// console holds the http.Handler of the running n1.
+	console atomic.Value
 	// syncTimes and lags hold each node's injected disk and network latency.
 	syncTimes, lags sync.Map
 	network         = transport.NewNetwork(&transport.NetworkOptions{Fate: func(l transport.Link, _ uint64) transport.Fate {
@@ -57,7 +61,10 @@ func check(err error) {
 }
 
 func open(id string) {
-	disk := vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
+	if disks[id] == nil {
+		disks[id] = vfs.NewMem(1)
+	}
+	disk := vfs.Faulty(disks[id], func(op vfs.Op) error {
 		for began := time.Now(); op.Kind.Syncs() && time.Since(began) < timeIn(&syncTimes, id); {
 			time.Sleep(5 * time.Millisecond)
 		}
@@ -69,6 +76,10 @@ func open(id string) {
 	}
 	nodes[id] = must(kvstore.Open("/data", &kvstore.Options{Cluster: "shop", NodeID: id, Listen: id + ":7470", Seeds: seeds, Expect: *members,
 		Transport: network.Transport(id), FS: disk, MemoryBytes: 64 << 20, MoveBytesPerSecond: *moveRate}))
+	if id == "n1" {
+		o := &admin.Options{Token: *token, Keys: &admin.Credentials{Token: *keysToken}, Metrics: admin.RuntimeMetrics}
+		console.Store(http.StripPrefix("/ops", admin.Handler(nodes[id], o)))
+	}
 }
 
 func main() {
@@ -79,13 +90,13 @@ func main() {
 	for _, db := range nodes {
 		check(db.Ready(ctx))
 	}
-	db := nodes["n1"]
-	o := &admin.Options{Token: *token, Keys: &admin.Credentials{Token: *keysToken}, Metrics: admin.RuntimeMetrics}
 	l := must(net.Listen("tcp", "127.0.0.1:0"))
-	go http.Serve(l, http.StripPrefix("/ops", admin.Handler(db, o)))
+	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		console.Load().(http.Handler).ServeHTTP(w, r)
+	}))
 	fmt.Printf("http://%s/ops/console/\n", l.Addr())
 	if !*idle {
-		go work(db)
+		go work(nodes["n1"])
 	}
 
 	for in := json.NewDecoder(os.Stdin); ; {
@@ -93,7 +104,7 @@ func main() {
 		if in.Decode(&words) != nil {
 			return
 		}
-		obey(db, words[0], words[1:])
+		obey(nodes["n1"], words[0], words[1:])
 	}
 }
 
@@ -170,6 +181,8 @@ func obey(db *kvstore.DB, verb string, args []string) {
 		lags.Store(args[0], must(time.ParseDuration(args[1])))
 	case "stop": // NODE
 		check(nodes[args[0]].Close())
+	case "start": // NODE, which has been stopped
+		open(args[0])
 	case "join": // NODE, with so much data that its move takes a while
 		putBallast(db)
 		open(args[0])
