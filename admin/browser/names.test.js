@@ -37,6 +37,24 @@ test("names", { timeout: 240_000 }, async (t) => {
   spaced.forEach(([key], i) => tell("put", key, `value ${i}`, "spaced"));
   for (const name of ["one", "two"]) tell("put", prefix + name, "x".repeat(5000));
   tell("heat", `${prefix}one`);
+  /** Each text is stored as a key and as its value. */
+  const alike = [
+    ["ab", "ab"],
+    ["a\u200db", String.raw`"a\u200db"`],
+    ["a\u00adb", String.raw`"a\u00adb"`],
+    ["a\u00a0b", String.raw`"a\u00a0b"`],
+    ["ab\ufe0f", String.raw`"ab\ufe0f"`],
+    ["ab\u3164", String.raw`"ab\u3164"`],
+    ["ab\u{e0041}", String.raw`"ab\U000e0041"`],
+    ["a\tb", String.raw`"a\tb"`],
+    ["a\r\nb", String.raw`"a\r\nb"`],
+    ["ab\n", String.raw`"ab\n"`],
+    ["ab ", '"ab "'],
+    ['"ab "', String.raw`"\"ab \""`],
+  ];
+  for (const [text] of alike) tell("put", text, text, "alike");
+  for (const value of ["tea", "jam"]) tell("sibling", "cart", value);
+  tell("put", "carton", "milk");
   tell("put", "last", "{\n  indented\n}");
   const page = await openPage(t, `${url}#key=last`, { width: 320, height: 640 });
   await sees(page, ".copies .value", /^\{\s+indented\s+\}$/);
@@ -68,5 +86,25 @@ test("names", { timeout: 240_000 }, async (t) => {
       await sees(page, ".copies .value", `value ${i}`);
       assert.equal(await page.innerText("#journey .subject"), `spaced › ${name}`);
     }
+  });
+
+  await t.test("invisible characters are escaped in names and values", async () => {
+    await page.goto(`${url}#group=alike&browse=`);
+    await sees(page, "#journey .summary", `${alike.length} keys`);
+    const want = alike.map(([, shown]) => shown).sort();
+    assert.deepEqual((await page.locator(".keys a").allInnerTexts()).sort(), want);
+    assert.deepEqual((await page.locator(".keys td.left").allInnerTexts()).sort(), want);
+    for (const [, shown] of alike) {
+      await page.fill("#journey [name=key]", shown);
+      await page.keyboard.press("Enter");
+      await sees(page, "#journey .subject", new RegExp(`› ${RegExp.escape(shown)}$`));
+      assert.equal(await page.innerText(".copies .value"), shown);
+    }
+  });
+
+  await t.test("the list marks siblings", async () => {
+    await page.goto(`${url}#prefix=cart`);
+    await sees(page, ".keys tr:has(a :text-is('cart'))", "2 siblings");
+    assert.equal(await page.locator(".keys .badge").count(), 1);
   });
 });

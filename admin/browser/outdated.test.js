@@ -63,6 +63,18 @@ test("partial, old and missing data", { timeout: 240_000 }, async (t) => {
     assert.equal(await page.locator("#events").evaluate((panel) => getComputedStyle(panel).filter), "none");
   });
 
+  await t.test("a hidden tab shows no tick", async () => {
+    /** @param {boolean} value */
+    const setHidden = (value) => page.evaluate((value) => {
+      Object.defineProperty(document, "hidden", { value, configurable: true });
+      document.dispatchEvent(new Event("visibilitychange"));
+    }, value);
+    await setHidden(true);
+    assert.equal(await page.title(), "‖ shop · console");
+    await setHidden(false);
+    await page.waitForFunction(() => document.title === "✓ shop · console");
+  });
+
   await t.test("another member is recommended only if one may be serving", async () => {
     answers.state = undefined;
     await sees(page, "#verdict h1", "n1 is not responding");

@@ -30,9 +30,12 @@ export async function sees(page, selector, hasText) {
   }
 }
 
-/** @param {Page} page */
-export async function fitsEveryWidth(page) {
-  for (const width of [320, 390, 768, 1920, 1280]) {
+/**
+ * @param {Page} page
+ * @param {number[]} [widths]
+ */
+export async function fitsEveryWidth(page, widths = [320, 390, 768, 1920, 1280]) {
+  for (const width of widths) {
     await page.setViewportSize({ width, height: 900 });
     const tooWide = await page.evaluate(() => [document.documentElement, ...document.querySelectorAll(".panel, .scrolls, button:not(nav *)")]
       .filter((e) => e.scrollWidth > e.clientWidth + 1).map((e) => e.closest("[id]")?.id ?? "the page"));

@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { bytes, dateAndTime, duration, listed, plural, text, time } from "./format.js";
+import { escapeUnseen } from "./notation.js";
 import { colourOf } from "./ring.js";
 
 /** @typedef {import("./api.js").Copy} Copy */
@@ -12,10 +13,13 @@ const lacking = { absent: "Holds nothing.", tombstone: "Holds a tombstone: the k
 /** The maximum number of siblings or vector clock entries on a card. */
 const shownLines = 6;
 
-/** @param {import("./api.js").Item} item */
-export function valueOf({ kind, value, cut }) {
+/**
+ * @param {import("./api.js").Item} item
+ * @param {boolean} [multiline] says that there is space for line breaks
+ */
+export function valueOf({ kind, value, cut }, multiline) {
   // The node has already quoted the strings in a counter, set or map.
-  const content = kind ? [h("span", { class: "muted" }, `${kind} `), h("bdi", { class: "text" }, String(value))] : [text(value ?? "", true)];
+  const content = kind ? [h("span", { class: "muted" }, `${kind} `), h("bdi", { class: "text" }, escapeUnseen(String(value)))] : [text(value ?? "", multiline)];
   return [...content, cut && "…"];
 }
 
@@ -70,10 +74,10 @@ function standing(c, now) {
 function holding({ state, item, error }) {
   if (error) return null;
   if (item.value === null) return h("p", { class: "value muted" }, lacking[state]);
-  if (!item.siblings || item.kind) return h("p", { class: "value" }, valueOf(item));
+  if (!item.siblings || item.kind) return h("p", { class: "value" }, valueOf(item, true));
   const more = item.siblings.length - shownLines;
   return h("ul", { class: "siblings", "aria-label": "Siblings" },
-    item.siblings.slice(0, shownLines).map((s) => h("li", { class: "value" }, valueOf(s), h("small", null, s.modified && time(s.modified, true)))),
+    item.siblings.slice(0, shownLines).map((s) => h("li", { class: "value" }, valueOf(s, true), h("small", null, s.modified && time(s.modified, true)))),
     more > 0 && h("li", { class: "muted" }, `and ${more} more`));
 }
 
@@ -96,9 +100,12 @@ function facts({ state, item, clock, modified, expires }) {
 /**
  * @param {Copy[]} copies
  * @param {number} now
+ * @param {boolean} stranded says that the node has reached no majority since it started, so no quorum can be trusted
  */
-export function cards(copies, now) {
-  const notStale = hasQuorum(copies) ? ["good", "up to date"] : ["warn", "cannot tell"];
+export function cards(copies, now, stranded) {
+  let notStale = ["warn", "cannot tell"];
+  if (stranded) notStale = ["warn", "possibly stale"];
+  else if (hasQuorum(copies)) notStale = ["good", "up to date"];
   return h("ol", { class: "copies", "aria-label": "Owners" }, copies.map((c) => {
     const [tone, word] = c.error ? ["bad", c.state] : c.behindSince ? ["warn", "stale"] : notStale;
     return h("li", { "data-node": c.node, "data-tone": tone },

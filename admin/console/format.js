@@ -28,6 +28,15 @@ export const plural = (n, one, many = `${one}s`) => `${count(n)} ${n === 1 ? one
 /** @param {number} share from 0 to 1 */
 export const percent = (share) => `${whole.format(100 * share)} %`;
 
+/**
+ * Renders the warning that some partitions are missing from a result.
+ * @param {number} coverage the share that could be read, below 1
+ */
+export function coverageNotice(coverage) {
+  const read = Math.min(Math.round(100 * coverage), 99) / 100;
+  return h("p", { class: "notice warn" }, `Only ${percent(read)} of the partitions could be read. The other ${percent(1 - read)} are missing here.`);
+}
+
 /** @param {number} n */
 export function bytes(n) {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(n * 1.025, 1)) / 10));
@@ -68,7 +77,7 @@ export const listed = (names) => new Intl.ListFormat("en-GB").format(names);
 /**
  * Renders a key or value.
  * @param {import("./api.js").Bytes} value
- * @param {boolean} [multiline] keeps line breaks and tabs, instead of escaping them
+ * @param {boolean} [multiline] keeps line breaks and indentation, instead of escaping them
  */
 export function text(value, multiline) {
   return value === "" ? h("span", { class: "muted" }, "(empty)") : h("bdi", { class: "text" }, notation(value, multiline));

@@ -1,10 +1,10 @@
 // The panel for inspecting one key and browsing keys. The selection is stored in the URL as #key=NAME&group=GROUP, so
 // that it can be shared. It is sent to the node undecoded, because a key may contain any bytes.
 
-import { ask, Refusal, setToken } from "./api.js";
+import { ask, onNewToken, Refusal, setToken } from "./api.js";
 import { cards, newest, summary, valueOf } from "./copies.js";
 import { find, h, show } from "./dom.js";
-import { bytes, listed, plural, text, time } from "./format.js";
+import { bytes, coverageNotice, listed, plural, text, time } from "./format.js";
 import { notation, parameter, toParameter } from "./notation.js";
 import { markKey } from "./ring.js";
 
@@ -30,8 +30,8 @@ let changes = [];
 /** Counts requests, so that a late response to an earlier request can be ignored. */
 let asked = 0;
 let waiting = false;
-/** Whether the last request failed with an error that may be temporary. */
-let failed = false;
+/** Whether the next state reloads the result, because of a new token or an error that may be temporary. */
+let mustReload = false;
 /** Whether some partitions had no quorum in the latest state. */
 let lacksQuorum = false;
 let showsListing = false;
@@ -75,7 +75,7 @@ function draw(selection, { sentence, body = [], place, listing }) {
  * @param {import("./api.js").Journey} journey
  * @returns {View}
  */
-function viewOfKey({ place, copies, time: now }) {
+function viewOfKey({ place, copies, time: now, stranded = false }) {
   if (!copies) {
     const why = refused || "This console shows no values; the program that serves it can allow that with admin.Options.Keys.";
     return { sentence: `The key belongs to ${listed(place.owners)}. ${why}`, place };
@@ -88,7 +88,18 @@ function viewOfKey({ place, copies, time: now }) {
     h("ol", null, changes.map(({ time: seen, copy: { item, state, modified } }) => h("li", null,
       h("time", { class: "muted" }, time(modified ?? seen)),
       item.value === null ? h("span", { class: "muted" }, state === "tombstone" ? "deleted" : state) : h("span", null, valueOf(item))))));
-  return { sentence: summary(copies), body: [cards(copies, now), note, history], place };
+  const warning = stranded && h("p", { class: "notice warn" },
+    "Possibly stale: this node has not reached a majority since it started. The key may have been changed or deleted since.");
+  return { sentence: summary(copies), body: [warning, cards(copies, now, stranded), note, history], place };
+}
+
+/**
+ * Marks a listed value as one of several. The siblings of a counter, set or map are merged, so they hide nothing.
+ * @param {import("./api.js").Item} item
+ */
+function siblingsBadge({ siblingCount, kind }) {
+  if (!siblingCount || kind) return null;
+  return h("span", { class: "badge warn" }, plural(siblingCount, "sibling"));
 }
 
 /**
@@ -97,7 +108,7 @@ function viewOfKey({ place, copies, time: now }) {
  * @returns {View}
  */
 function viewOfListing(selection, listing) {
-  const { items, next, partial, unfinished } = listing;
+  const { items, next, partial, unfinished, coverage } = listing;
   const group = parameter(selection, "group");
   const prefix = parameter(selection, "prefix");
   const isContinued = parameter(selection, "after") !== null;
@@ -105,20 +116,21 @@ function viewOfListing(selection, listing) {
     prefix ? [" with the prefix ", text(prefix)] : [],
     group === null ? (partial ? " that your grant may read" : []) : [" in the group ", text(group)],
   ].flat();
+  const gaps = coverage < 1 && coverageNotice(coverage);
   if (items.length === 0) {
     const found = isContinued ? "Found no more keys" : "Found no keys";
-    return { sentence: [found, ...where, unfinished && " so far", ", reading one replica."], listing };
+    return { sentence: [found, ...where, gaps && " in the partitions that could be read", unfinished && " so far", ", reading one replica."], body: [gaps], listing };
   }
-  const amount = next || isContinued ? `${items.length} of the keys` : plural(items.length, "key");
+  const amount = next || isContinued || gaps ? `${items.length} of the keys` : plural(items.length, "key");
   const sentence = [amount, ...where, ", unsorted, each read from one replica. Choose one to follow it."];
   const table = h("div", { class: "scrolls" }, h("table", { class: "keys", "aria-label": "Keys" },
     h("thead", null, h("tr", null, h("th", { scope: "col" }, "Key"), h("th", { scope: "col" }, "Value"), h("th", { scope: "col", class: "right" }, "Size"))),
     h("tbody", null, items.map((item) => h("tr", null,
       h("th", { scope: "row" }, h("a", { href: `#${item.query}` },
         group === null && item.group !== undefined && h("span", { class: "muted" }, text(item.group), " › "), text(item.key ?? ""))),
-      h("td", { class: "left" }, valueOf(item)),
+      h("td", { class: "left" }, siblingsBadge(item), valueOf(item)),
       h("td", null, bytes(item.size)))))));
-  return { sentence, body: [table], listing };
+  return { sentence, body: [gaps, table], listing };
 }
 
 /**
@@ -147,7 +159,7 @@ async function refresh() {
   const question = ++asked;
   const selection = query();
   waiting = true;
-  failed = false;
+  mustReload = false;
   try {
     const render = await read(selection);
     if (question === asked) draw(selection, render());
@@ -159,7 +171,7 @@ async function refresh() {
       unlock.hidden = false;
       await refresh();
     } else {
-      failed = error.status === 0 || error.status >= 500;
+      mustReload = error.status === 0 || error.status >= 500;
       draw(selection, { sentence: `That cannot be shown: ${error.message}.` });
     }
   } finally {
@@ -225,7 +237,7 @@ export function showJourney(state) {
   // A listing can arrive before the state that reports the loss of the quorum. Its warning stays until it is replaced.
   if (showsListing && lacksQuorum) oneReplica.hidden = false;
   if (first) void follow();
-  else if ((selectsKey(query()) || failed) && !waiting) void refresh();
+  else if ((selectsKey(query()) || mustReload) && !waiting) void refresh();
 }
 
 /** Brings the panel into view, for a link in another panel. */
@@ -274,9 +286,16 @@ unlock.addEventListener("submit", async (event) => {
     return;
   }
   setToken("keys", token);
-  unlock.hidden = true;
-  refused = "";
   find("#journey h2").focus();
   void load();
+});
+onNewToken(() => {
+  asked++; // A pending request carries the earlier token.
+  waiting = false;
+  mustReload = true;
+  changes = [];
+  refused = "";
+  unlock.hidden = true;
+  draw("", { sentence: "" });
 });
 addEventListener("hashchange", follow);

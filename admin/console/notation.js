@@ -8,10 +8,10 @@
 const literal = /^"(.*\\.*)?"$/s;
 /** Matches the spaces that a reader would overlook or miscount. */
 const unclearSpaces = /^ | $| {2}/;
-/** Matches the characters that a reader would take for an ordinary space, or for none. */
-const unusualSpace = /(?! )[\p{Zs}\u2060]/gu;
-/** Matches the characters that are invisible or change the direction of the text. */
-const invisible = /[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu;
+/** Matches the white space that a reader would overlook, or take for spaces, in a text of several lines. */
+const unclearLayout = /^\s|\s$|[ \t]\n|[^\n\t]\t/;
+/** Matches the characters that are invisible, change the direction of the text, or look like an ordinary space. */
+const unseen = /(?! )[\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/gu;
 const escapeSequence = /(\\(?:[abfnrtv"\\]|x\p{AHex}{2}|u\p{AHex}{4}|U00(?:0\p{AHex}|10)\p{AHex}{4}))/u;
 
 /** @type {Record<string, string>} */
@@ -28,10 +28,17 @@ const hex = (n, digits) => n.toString(16).padStart(digits, "0");
 const escapeByte = (c) => `\\${lettersByCharacter.get(c) ?? `x${hex(c.charCodeAt(0), 2)}`}`;
 
 /** @param {string} c */
-const escapeCharacter = (c) => (c < "\x80" ? escapeByte(c) : `\\u${hex(c.charCodeAt(0), 4)}`);
+function escapeCharacter(c) {
+  const code = Number(c.codePointAt(0));
+  if (code < 0x80) return escapeByte(c);
+  return code > 0xffff ? `\\U${hex(code, 8)}` : `\\u${hex(code, 4)}`;
+}
 
 /** @param {string} text */
-const quote = (text) => `"${text.replace(/["\\]/g, escapeByte).replace(invisible, escapeCharacter)}"`;
+export const escapeUnseen = (text) => text.replace(unseen, escapeCharacter);
+
+/** @param {string} text */
+const quote = (text) => `"${escapeUnseen(text.replace(/["\\]/g, escapeByte))}"`;
 
 /**
  * Reports whether a text is the quoted form of a name.
@@ -45,16 +52,14 @@ function isQuotedName(text) {
 /**
  * Returns the notation for a key or value.
  * @param {Bytes} value
- * @param {boolean} [multiline] lets line breaks, tabs and all spaces count as plain text, as in an indented value
+ * @param {boolean} [multiline] lets line breaks, indentation and runs of spaces count as plain text
  */
 export function notation(value, multiline) {
   if (typeof value !== "string") return `"${atob(value.base64).replace(/[^ -~]|["\\]/g, escapeByte)}"`;
-  const checked = multiline ? value.replace(/\r?\n|\t/g, "") : value;
-  const isPlain = value !== "" && checked.search(invisible) < 0 && !literal.test(checked);
-  if (multiline) return isPlain ? value : quote(value);
-  const hasClearSpaces = !unclearSpaces.test(value) && value.search(unusualSpace) < 0;
-  if (isPlain && hasClearSpaces && !isQuotedName(value)) return value;
-  return quote(value).replace(unusualSpace, escapeCharacter);
+  const checked = multiline ? value.replace(/[\n\t]/g, "") : value;
+  const isVisible = value !== "" && checked.search(unseen) < 0;
+  const hasClearSpaces = !(multiline ? unclearLayout : unclearSpaces).test(value);
+  return isVisible && hasClearSpaces && !isQuotedName(checked) ? value : quote(value);
 }
 
 /** @param {string} text */

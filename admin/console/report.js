@@ -1,6 +1,6 @@
 // The parts that the panels for hot keys, slow calls and usage share: loading, errors, and the names of keys.
 
-import { ask, Refusal, tokenFor } from "./api.js";
+import { ask, onNewToken, Refusal, tokenFor } from "./api.js";
 import { find, h, show } from "./dom.js";
 import { none, text, time } from "./format.js";
 import { askForKeysToken, focusJourney } from "./journey.js";
@@ -40,6 +40,16 @@ export class ReportPanel {
       if (target.closest("a")) focusJourney();
       if (target.closest("[name=unlock]")) askForKeysToken();
     });
+    onNewToken(() => this.#clear());
+  }
+
+  /** Removes the report, and discards the response to any pending request. */
+  #clear() {
+    this.#requests++;
+    this.#token = undefined;
+    show(this.problems);
+    show(this.loaded);
+    show(this.body, empty("Loading…"));
   }
 
   /** Reports whether the panel has not yet sent a request with the current token. */

@@ -1,8 +1,9 @@
 // Renders keys and bytes by prefix, and the largest keys and groups. Sampling takes each member about a second, so the
 // report is loaded once, and again only when the user asks, or if it failed or was partial.
 
+import { onNewToken } from "./api.js";
 import { bar, find, h, show } from "./dom.js";
-import { bytes, count, percent, plural, text } from "./format.js";
+import { bytes, count, coverageNotice, percent, plural, text } from "./format.js";
 import { empty, nameOf, ReportPanel, table } from "./report.js";
 
 /** @typedef {import("./api.js").PrefixUsage} PrefixUsage */
@@ -43,7 +44,7 @@ function labelOf({ prefix, truncated, query }) {
 function usage({ exact, coverage, total, other, prefixes, largest }) {
   shown = prefixes;
   if (coverage === 0) return h("p", { class: "notice bad" }, "No partition could be read, so the usage is unknown.");
-  const partial = coverage < 1 && h("p", { class: "notice warn" }, `Only ${percent(Math.min(coverage, 0.99))} of the partitions could be read.`);
+  const partial = coverage < 1 && coverageNotice(coverage);
   if (total.keys === 0 && largest.length === 0) {
     if (partial) return h("div", null, partial, empty("No keys were found in those partitions."));
     return empty(exact ? "There are no keys here." : "The sample contains no keys here.");
@@ -85,6 +86,10 @@ export function showUsage({ showsKeys, pace }) {
   else if (panel.isIncompleteFor(pollsPerRetry * pace)) panel.poll(request());
 }
 
+onNewToken(() => {
+  path = [];
+  show(find("#usage nav"));
+});
 find("#usage").addEventListener("click", ({ target }) => {
   const button = target instanceof Element ? target.closest("button") : null;
   const loading = panel.body.hasAttribute("aria-busy");

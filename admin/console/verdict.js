@@ -10,12 +10,25 @@ const signs = { good: "✓", busy: "↻", warn: "!", bad: "✕", paused: "‖" }
 /** @param {keyof typeof signs} tone */
 export const sign = (tone) => h("span", { class: `sign ${tone}`, "aria-hidden": "true" }, signs[tone]);
 
+let titleCluster = "kvstore";
+
+/** @param {keyof typeof signs} tone */
+function showTitle(tone) {
+  // A hidden tab does not poll, so it cannot tell how the cluster is.
+  document.title = `${signs[document.hidden ? "paused" : tone]} ${titleCluster} · console`;
+}
+
+document.addEventListener("visibilitychange", () => {
+  if (document.hidden) showTitle("paused");
+});
+
 /**
  * @param {{ tone: keyof typeof signs, says: string, remedy: string }[]} findings the worst first
  * @param {string} [cluster]
  */
 export function showFindings([first, ...others], cluster = "kvstore") {
-  document.title = `${signs[first.tone]} ${cluster} · console`;
+  titleCluster = cluster;
+  showTitle(first.tone);
   find("#verdict").dataset.tone = first.tone;
   show(find("#verdict .findings"),
     sign(first.tone),
