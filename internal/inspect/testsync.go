@@ -21,13 +21,15 @@ const (
 	testSyncWait = time.Second
 	// testSyncSlack is how many syncs of the usual duration a test may take before it is overdue.
 	testSyncSlack = 4
+	// syncsPerUpdate is how many consecutive syncs an Update may need within MaxRequest.
+	syncsPerUpdate = 10
 )
 
 // A testSync is one synced write to the write-ahead log.
 type testSync struct {
 	began time.Time
-	// followsStall is set if the previous test took longer than WALStallThreshold.
-	followsStall bool
+	// followsSlowTest is set if the previous test found the disk slow.
+	followsSlowTest bool
 
 	done chan struct{} // closed when err is set
 	err  error
@@ -41,8 +43,9 @@ type syncTracker struct {
 	// syncs is the engine's number of syncs, and syncedAt is when that was first seen or a test ended.
 	syncs    uint64
 	syncedAt time.Time
-	// wasStalled is set if the last test took longer than WALStallThreshold.
-	wasStalled bool
+	// wasSlow is set if the last test found the disk slow. Only another test clears it, because the number of syncs
+	// does not tell how long they took.
+	wasSlow bool
 }
 
 // TestSync makes a synced write, or waits for the test in progress. It blocks for as long as the disk hangs.
@@ -62,19 +65,26 @@ func (in *Inspector) TestSync() error {
 }
 
 func (s *syncTracker) newTestLocked() *testSync {
-	return &testSync{began: run.Now(), followsStall: s.wasStalled, done: make(chan struct{})}
+	return &testSync{began: run.Now(), followsSlowTest: s.wasSlow, done: make(chan struct{})}
 }
 
 func (in *Inspector) runTestSync(t *testSync) {
 	defer close(t.done)
+	usualLimit := in.store.Keys.SyncTime.EstimateDuration(testSyncSlack)
+	syncsBefore := in.store.Engine().Metrics().Syncs
 	t.err = in.store.Keys.Remove(testSyncKey)
 	syncs := in.store.Engine().Metrics().Syncs
+	// On a busy disk, the test also waits for the sync that was in progress.
+	perSync := run.Since(t.began) / time.Duration(max(syncs-syncsBefore, 1))
+	// A cluster that runs on slow disks by choice has a MaxRequest to match.
+	isQuick := perSync <= max(testSyncWait, in.life.MaxRequest/syncsPerUpdate)
+	isSuspect := t.followsSlowTest || perSync > usualLimit
 	in.syncs.Lock()
 	defer in.syncs.Unlock()
 	in.syncs.running = nil
 	in.syncs.syncs = syncs
 	in.syncs.syncedAt = run.Now()
-	in.syncs.wasStalled = run.Since(t.began) > in.WALStallThreshold()
+	in.syncs.wasSlow = (isSuspect && !isQuick) || perSync > in.WALStallThreshold()
 }
 
 // observeSyncs notes whether the write-ahead log has synced since the last call.
@@ -85,7 +95,6 @@ func (in *Inspector) observeSyncs() {
 	if syncs > in.syncs.syncs {
 		in.syncs.syncs = syncs
 		in.syncs.syncedAt = run.Now()
-		in.syncs.wasStalled = false
 	}
 }
 
@@ -108,7 +117,7 @@ func (in *Inspector) testSyncIfIdle() *testSync {
 	s := &in.syncs
 	s.Lock()
 	defer s.Unlock()
-	if s.running == nil && (s.wasStalled || run.Since(s.syncedAt) >= syncTrustTime) {
+	if s.running == nil && (s.wasSlow || run.Since(s.syncedAt) >= syncTrustTime) {
 		t := s.newTestLocked()
 		if in.life.Workers.TryGo(func() { in.runTestSync(t) }) {
 			s.running = t
@@ -118,14 +127,20 @@ func (in *Inspector) testSyncIfIdle() *testSync {
 }
 
 // isTestSyncOverdue tests an idle disk, and reports whether that takes much longer than usual. It waits for at most
-// testSyncWait.
-func (in *Inspector) isTestSyncOverdue(ctx context.Context) bool {
+// testSyncWait. If ctx ends sooner, isKnown is false, unless the previous test has found the disk slow.
+func (in *Inspector) isTestSyncOverdue(ctx context.Context) (isOverdue, isKnown bool) {
 	t := in.testSyncIfIdle()
 	if t == nil {
-		return false
+		return false, true
 	}
 	if _, err := run.Wait(ctx, t.began.Add(testSyncWait), t.done); err == nil {
-		return false
+		return false, true
 	}
-	return t.followsStall || in.testSyncDelay() > in.store.Keys.SyncTime.EstimateDuration(testSyncSlack)
+	if t.followsSlowTest {
+		return true, true
+	}
+	if ctx.Err() != nil && run.Since(t.began) < testSyncWait {
+		return false, false
+	}
+	return in.testSyncDelay() > in.store.Keys.SyncTime.EstimateDuration(testSyncSlack), true
 }

@@ -23,6 +23,7 @@ import (
 
 var (
 	members   = flag.Int("members", 3, "how many nodes form the cluster")
+	owners    = flag.Int("owners", 0, "how many members own data while the others stand by, or 0 for all")
 	token     = flag.String("token", "", "the token for the status")
 	keysToken = flag.String("keys-token", "", "the token for keys")
 	idle      = flag.Bool("idle", false, "make no calls in the background")
@@ -67,7 +68,8 @@ func open(id string) {
 	for i := range *members {
 		seeds = append(seeds, fmt.Sprintf("n%d:7470", i+1))
 	}
-	nodes[id] = must(kvstore.Open("/data", &kvstore.Options{Cluster: "shop", NodeID: id, Listen: id + ":7470", Seeds: seeds, Expect: *members,
+	nodes[id] = must(kvstore.Open("/data", &kvstore.Options{Cluster: "shop", NodeID: id, Listen: id + ":7470", Seeds: seeds,
+		Expect: *members, Owners: *owners,
 		Transport: network.Transport(id), FS: disk, MemoryBytes: 64 << 20, MoveBytesPerSecond: *moveRate}))
 }
 
