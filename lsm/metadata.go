@@ -369,9 +369,7 @@ func (f *tableFile) openFile(slot int) (*tableResource, error) {
 			return p, nil
 		}
 		// Another goroutine opened the file first, so use its descriptor.
-		if err := file.Close(); err != nil {
-			return nil, err
-		}
+		_ = file.Close() // Nothing was written through this descriptor.
 		in := f.t.metadata.rcu.enter(slot)
 		p := loadAndPin(&f.file)
 		leaveRCU(in)

@@ -3,6 +3,7 @@ package lsm
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 
 	"example.com/kvstore/internal/base/defences"
@@ -273,6 +274,8 @@ func (o *runWriter) copySpans(f *tableFile, spans base.Spans) error {
 		return errInputsChanged // The damage has spread since it was located.
 	case errors.Is(err, base.ErrUnreadable):
 		return f.noteReadError(err)
+	case errors.Is(err, fs.ErrNotExist) && !errors.Is(err, base.ErrUnwritable):
+		return errInputsChanged // The next attempt finds out whether the table or its volume is gone.
 	case err != nil:
 		return err
 	}
