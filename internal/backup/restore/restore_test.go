@@ -244,7 +244,10 @@ func TestRestoreRefusals(t *testing.T) {
 			for _, table := range sim.TableFilePaths(c, 0) {
 				name := path.Join(dir, "data", path.Base(table))
 				require.NoError(c.T, s.disk.Corrupt(name, 40, 1))
-				refused(kvstore.ErrCorrupt, dir+" is damaged", dir)
+				// TestPartialRestoreSkipsBadBlocks shows what AllowPartial does with a node's directory.
+				_, err := s.try(kvstore.RestoreOptions{AllowPartial: dir == checkpoint}, dir)
+				require.ErrorIs(c.T, err, kvstore.ErrCorrupt)
+				require.ErrorContains(c.T, err, dir+" is damaged")
 				require.NoError(c.T, s.disk.Corrupt(name, 40, 1))
 			}
 		}

@@ -18,6 +18,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/ring"
@@ -142,14 +143,59 @@ var problemRows = []row{
 		},
 	},
 	{
-		name: "the only member has a damaged table",
+		name: "the only member has a bad block",
+		cause: func(w *world) {
+			w.form(0)
+			w.pauseWriting()
+			w.NoError(probe.Flush(w.db()))
+			older := sim.TableFilePaths(w.Cluster, 0)
+			// This key is not in the ledger, so the remedy may lose nothing else.
+			_, err := w.db().Put(w.ctx, "in the bad block", nil)
+			w.NoError(err)
+			w.NoError(probe.Flush(w.db()))
+			table := sim.TableFilePaths(w.Cluster, 0)[len(older)]
+			w.NoError(w.Node(0).Disk().Corrupt(table, 40, 1))
+			w.NoError(probe.Scrub(w.db()))
+		},
+		says:   []string{"copy the intact blocks with"},
+		remedy: func(w *world) { w.obey("copy the intact blocks with") },
+	},
+	{
+		name: "the only member has damage in every table",
 		cause: func(w *world) {
 			w.form(0)
 			w.pauseWriting()
 			w.moment = time.Now()
 			w.damageTables(0)
+			w.Crash(0)
+			w.renameCorruptTable()
+			w.NoError(probe.Scrub(w.db()))
+		},
+		says: []string{"copy the intact blocks with"},
+		remedy: func(w *world) {
+			w.mayLose(time.Time{}, w.moment)
+			w.Crash(0) // Close would fail if a compaction has met the damage.
+			w.copyDir(w.Node(0).Disk(), "/node", w.Node(5).Disk(), "/old")
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{AllowPartial: true}, "/old"))
+			w.settings[5].Seeds = nil
+			w.start(5)
+		},
+		forAll: true,
+	},
+	{
+		name: "the only member has a damaged table",
+		cause: func(w *world) {
+			w.form(0)
+			w.pauseWriting()
+			w.moment = time.Now()
+			w.NoError(probe.Flush(w.db()))
+			// The last table has the highest tokens, and so the node's system keys.
+			w.NoError(w.Node(0).Disk().Corrupt(slices.Max(sim.TableFilePaths(w.Cluster, 0)), 100, 1))
+			w.NoError(probe.Scrub(w.db()))
 			w.hear("is kept because no other node has its data")
-			w.renameCorruptTables()
+			w.Crash(0) // Close would fail if a compaction has met the damage.
+			w.fails(kvstore.Restore("/new", []string{"/node"}, &kvstore.RestoreOptions{FS: w.Node(0).Disk(), AllowPartial: true}))
+			w.renameCorruptTable()
 			for range 20 {
 				w.listen()
 				time.Sleep(time.Second)
@@ -157,7 +203,10 @@ var problemRows = []row{
 			w.NotRegexp("other owners|backups of different", w.status(w.Node(0)).String())
 			w.ErrorContains(w.db().Health(w.ctx), "is the only member")
 		},
-		says: []string{"is kept because no other node has its data", "or keep what is left with"},
+		says: []string{
+			"is kept because no other node has its data", "start the node and follow its advice",
+			"If the restore refuses this directory", "or keep what is left with",
+		},
 		remedy: func(w *world) {
 			w.mayLose(time.Time{}, w.moment)
 			w.obey("or keep what is left with")
@@ -330,20 +379,13 @@ func replaceByNewNode(w *world) {
 	}
 }
 
-// renameCorruptTables renames the table that machine 0 names, while it is stopped, until it names no other.
-func (w *world) renameCorruptTables() {
-	advice := regexp.MustCompile(`rename (\S+) to (\S+),`)
-	for {
-		names := advice.FindStringSubmatch(w.status(w.Node(0)).String())
-		if names == nil {
-			return
-		}
-		w.Crash(0) // Close would fail if a compaction has met the damage.
-		w.NoError(w.Node(0).Disk().Rename(names[1], names[2]))
-		w.start(0)
-		time.Sleep(time.Second)
-		w.NoError(probe.Scrub(w.db()))
-	}
+// renameCorruptTable renames the table that keeps machine 0 from opening, and starts the machine.
+func (w *world) renameCorruptTable() {
+	w.doesNotOpen(0)
+	names := regexp.MustCompile(`rename (\S+) to (\S+),`).FindStringSubmatch(w.said("If the restore refuses this directory"))
+	w.NotNil(names, w.transcript())
+	w.NoError(w.Node(0).Disk().Rename(names[1], names[2]))
+	w.start(0)
 }
 
 // damageTables flips a bit in each table of machine i, and lets the node find that.
