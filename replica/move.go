@@ -219,6 +219,9 @@ type Report struct {
 	Lacking uint64
 	// Unfit is the reason why the member cannot take data, or "" if it can.
 	Unfit string
+	// DiskFails is set while the member refuses writes although it has space. Unfit may still be "" if the error is
+	// recent. Release 0.11.0 never sets it.
+	DiskFails bool
 	// Move identifies the rebalancing operation that the following fields describe. If none is running, they
 	// describe the member's most recent one.
 	Move uint64
@@ -241,7 +244,7 @@ type Report struct {
 // Append encodes the message.
 func (r *Report) Append(dst []byte) []byte {
 	var flags uint64
-	for i, set := range []bool{r.Keeps, r.Serving} {
+	for i, set := range []bool{r.Keeps, r.Serving, r.DiskFails} {
 		if set {
 			flags |= 1 << i
 		}
@@ -262,7 +265,7 @@ func DecodeReport(b []byte) (Report, error) {
 	if err != nil || len(b) < 9*8 {
 		return Report{}, ErrMalformed
 	}
-	r := Report{Reply: head, Keeps: b[0]&1 != 0, Serving: b[0]&2 != 0,
+	r := Report{Reply: head, Keeps: b[0]&1 != 0, Serving: b[0]&2 != 0, DiskFails: b[0]&4 != 0,
 		ToStream: uint64At(b, 1), Pending: uint64At(b, 2), Lacking: uint64At(b, 3),
 		Records: uint64At(b, 4), Bytes: uint64At(b, 5), Rate: uint64At(b, 6), Left: time.Duration(uint64At(b, 7)), Move: uint64At(b, 8)}
 	b = b[9*8:]

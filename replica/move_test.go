@@ -64,6 +64,7 @@ func TestReportEncoding(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, r, got)
 		r.Keeps, r.Serving = false, true
+		r.DiskFails = true
 	}
 }
 
