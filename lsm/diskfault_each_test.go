@@ -79,6 +79,33 @@ func TestFailedCloseOfSpareDescriptor(t *testing.T) {
 	require.NoError(t, tree.Close())
 }
 
+// TestTableOfUnknownSizeIsKept fails every fstat of an intact table for longer than a reread takes to come.
+func TestTableOfUnknownSizeIsKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isBroken atomic.Bool
+		o := small(vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
+			if op.Kind == vfs.OpSize && isTable(op) && isBroken.Load() {
+				return syscall.EIO
+			}
+			return nil
+		}))
+		o.Isolate = true
+		tree := open(t, o)
+		acked := fill(t, tree, 0, 20)
+		require.NoError(t, tree.Flush())
+		require.NoError(t, tree.Close())
+		isBroken.Store(true)
+		tree = open(t, o)
+		defer tree.Close()
+		require.Error(t, tree.Scrub(t.Context()))
+		time.Sleep(3 * rereadDelay)
+		isBroken.Store(false)
+		time.Sleep(2 * maxRereadDelay)
+		require.Empty(t, tree.Damaged())
+		require.Zero(t, acked.truthful(t, "after the fault", tree))
+	})
+}
+
 // failOperation fails the nth matching operation, and checks that the tree recovers. It reports whether there was one.
 func (s faultScene) failOperation(t *testing.T, matches func(vfs.Op) bool, n int, fault error) (wasReached bool) {
 	synctest.Test(t, func(t *testing.T) {

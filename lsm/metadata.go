@@ -384,7 +384,7 @@ func tableOpenError(err error) error {
 	if errors.Is(err, fs.ErrNotExist) || vfs.Lacking(err) {
 		return fmt.Errorf("lsm: opening a table: %w", err)
 	}
-	return fmt.Errorf("%w: %w: %w", base.ErrUnreadable, errCannotOpen, err)
+	return fmt.Errorf("%w: %w: %w", base.ErrUnreadable, base.ErrCannotOpen, err)
 }
 
 // cacheOpenFile installs file as the table's descriptor, with the given number of pins. It returns nil if the table
