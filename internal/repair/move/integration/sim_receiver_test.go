@@ -135,6 +135,23 @@ func TestSimAdviceForABrokenReceiverOutlastsAnEpoch(t *testing.T) {
 	})
 }
 
+func TestSimARefusedRemovalKeepsTheReplacement(t *testing.T) {
+	withSlowReceivers(t, kvtest.Options{Nodes: 5}, func(int, *kvstore.Options) {}, func(c *kvtest.Cluster) {
+		move := beginReplacement(c)
+		c.FailDisk(3, kvtest.DiskReadOnly)
+		awaitWaiting(c, 0, "its disk fails")
+
+		err := c.Node(0).DB().Remove(ctx, "n3")
+		require.Equal(c.T, move, moveID(c), "the copies were discarded")
+		require.ErrorContains(c.T, err, "the disk of n3 fails")
+
+		c.FailDisk(3, kvtest.DiskHealthy)
+		c.Crash(3)
+		c.Restart(3)
+		mustChange(c, 0, kvstore.Change{})
+	})
+}
+
 func TestSimASlowReceiverLeavesAReplacement(t *testing.T) {
 	configure := func(i int, o *kvstore.Options) {
 		o.MoveBytesPerSecond = 0
