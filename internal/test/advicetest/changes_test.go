@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
 )
 
@@ -55,7 +56,49 @@ func loseDataDuringRemoval(w *world) {
 	}
 }
 
+// failReceiver makes the disk of machine 3 fail while it slowly receives data of machine 4, which is being removed.
+func failReceiver(w *world, leaverIsLost bool) {
+	w.setAll(func(o *kvstore.Options) { o.MoveBytesPerSecond = 60 })
+	w.form(0, 1, 2, 3, 4)
+	w.pauseWriting()
+	if leaverIsLost {
+		w.lose(4)
+	}
+	go w.db().Remove(w.ctx, "n4")
+	w.await("the move", func() bool {
+		change := w.status(w.Node(0)).Change
+		return change != nil && change.Total > 0
+	})
+	w.FailDisk(3, kvtest.DiskReadOnly)
+	w.hear("its disk fails; if that lasts")
+}
+
 var changeRows = []row{
+	{
+		name:  "the disk of a receiver stays broken",
+		cause: func(w *world) { failReceiver(w, false) },
+		says:  []string{"its disk fails; if that lasts"},
+		remedy: func(w *world) {
+			receiver := w.culprit("%s cannot take data: its disk fails")
+			w.NoError(w.db().Remove(w.ctx, fmt.Sprint("n", receiver)))
+			w.Crash(receiver)
+			w.stop(4)
+		},
+	},
+	{
+		name: "the disk of a receiver stays broken, and the cluster needs its data",
+		cause: func(w *world) {
+			failReceiver(w, true)
+			w.fails(w.db().Remove(w.ctx, "n3"))
+		},
+		says: []string{"so it cannot hand its data over"},
+		remedy: func(w *world) {
+			receiver := w.culprit("the disk of %s fails")
+			w.FailDisk(receiver, kvtest.DiskHealthy)
+			w.Crash(receiver)
+			w.start(receiver)
+		},
+	},
 	{
 		name: "two of three owners crash while a proxy leaves",
 		cause: func(w *world) {
