@@ -166,7 +166,7 @@ func TestSimOnlyMemberKeepsDamagedTable(t *testing.T) {
 					require.NoError(t, probe.Scrub(c.Node(0).DB()))
 					time.Sleep(10 * time.Minute)
 					require.Zero(t, countSetAside(c, 0))
-					require.Contains(t, sim.Status(c, 0).String(), "rename "+table)
+					require.Contains(t, sim.Status(c, 0).String(), "the bad blocks of "+table)
 					c.Stop(0)
 					c.Restart(0)
 					c.Settle()
