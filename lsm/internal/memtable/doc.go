@@ -4,7 +4,7 @@
 //	    slots   {token, ref} {token, ref} ...    open addressing, at most 60 % full
 //	    chains                                   linked lists of slots, one per token range, for scans
 //	    overflow                                 sorted list of the keys that found no free slot
-//	    slabs   [record|record|...] [...]        up to 256 KiB, or one large record
+//	    slabs   [record|record|...] [...]        256 KiB
 //
 // A ref is the location of a record in the slabs. A record never changes once its ref is published; a newer record
 // for the key replaces the ref. So readers take no lock, and writers lock one shard.

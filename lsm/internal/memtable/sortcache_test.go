@@ -54,7 +54,7 @@ func TestCursorAgainstView(t *testing.T) {
 	}
 }
 
-// A large record has a slab of its own, and must still lose to a later small one for its key.
+// Wherever a large record is stored, it must lose to a later small one for its key.
 func TestCursorFindsTheNewestOfMixedSizes(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	m := newTable(4 << 20)
