@@ -123,7 +123,7 @@ func replaceByIntactBlocks(t *Tree, f *tableFile, expendable base.Spans) ([]Rang
 	if err != nil {
 		return nil, err
 	}
-	if len(damage.Unreadable.Without(expendable...)) > 0 && defences.KeepUnread.On() {
+	if len(damage.Unreadable.Without(expendable...)) > 0 && defences.IntactBlocksKeepUnread.On() {
 		return nil, damage.ReadErr
 	}
 	dropped := t.manifest.State().Dropped[f.ID]
@@ -167,7 +167,7 @@ func installIntactBlocks(t *Tree, f *tableFile, dropped base.Spans, copies []*ta
 		return errInputsChanged
 	}
 	// A compaction that has taken over a part of f may have purged its values along with their tombstones.
-	if !slices.Equal(dropped, t.manifest.State().Dropped[f.ID]) && defences.CopyCurrent.On() {
+	if !slices.Equal(dropped, t.manifest.State().Dropped[f.ID]) && defences.IntactBlocksCopyCurrent.On() {
 		return errInputsChanged
 	}
 	for _, g := range copies {

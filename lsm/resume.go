@@ -50,7 +50,7 @@ func (s *resumeState) err() *diskFaultError {
 // noteManifestRestored ends the given failure, unless another has followed it. Writes stay refused.
 func (s *resumeState) noteManifestRestored(failure *diskFaultError, now time.Duration) {
 	if s.refusal.Load() == nil {
-		if now < s.stableAt && defences.ResumeDelay.On() {
+		if now < s.stableAt && defences.FirstFailureFinalResumeDelay.On() {
 			s.delay = min(max(2*s.delay, minResumeDelay), maxResumeDelay)
 		} else {
 			s.delay = 0
@@ -105,7 +105,7 @@ func (g *fileGuard) resumeIfDue() {
 func dropFailedLog(t *Tree) error {
 	err := t.files.distrust(t.log.Err())
 	m := t.active.Load()
-	if t.o.Sync.async && t.log.Segment() != 0 && defences.FlushUnsynced.On() {
+	if t.o.Sync.async && t.log.Segment() != 0 && defences.FirstFailureFinalFlushUnsynced.On() {
 		t.unsynced = m
 	}
 	m.earlierLogBytes += t.log.CurrentSegmentBytes()

@@ -94,7 +94,7 @@ func (v *View) Targets(dst []Target, partition int) []Target {
 	for i := range dst { // a stable insertion sort
 		t := &dst[i]
 		h := t.Health
-		t.Slow = defences.SlowLast.On() && (h.latency.Load() > slowFactor*quickest+int64(slowSlack+t.RoundTrip()/4) ||
+		t.Slow = defences.HedgedReadSlowLast.On() && (h.latency.Load() > slowFactor*quickest+int64(slowSlack+t.RoundTrip()/4) ||
 			h.silent.Load() || t.hasSlowDisk())
 		if t.Slow {
 			hasStalled := h.silent.Load() || h.stalledAt.Load() != 0 || t.Degraded

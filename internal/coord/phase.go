@@ -31,7 +31,7 @@ type paxosPhaseRunner struct {
 func (c *strongCall) runPrepareOrAccept(b *paxosBatch) error {
 	q := c.queue
 	c.shard().Lock()
-	if len(q.calls) == 1 || !defences.SharedPhases.On() {
+	if len(q.calls) == 1 || !defences.SharedBatch.On() {
 		c.shard().Unlock()
 		alone := paxosPhaseRunner{c.coord, q, c.ctx, c.deadline, &c.failure}
 		return alone.run(b)

@@ -100,7 +100,7 @@ func TestChecksumThatOmitsRecordsIsNotOffered(t *testing.T) {
 func TestNoChecksumWhileAWriteIsInFlight(t *testing.T) {
 	require.False(t, takeDuringGroupCommit(t))
 	if invariants.Enabled {
-		defer defences.Off(defences.ChecksumInFlight)()
+		defer defences.Off(defences.EqualReadsInFlight)()
 		t.Run("without the rule", func(t *testing.T) { require.True(t, takeDuringGroupCommit(t)) })
 	}
 }

@@ -26,7 +26,7 @@ type JoinFence struct {
 
 // admitWrite reports whether a write may proceed, and records that the node has data.
 func (f *JoinFence) admitWrite() (allowed bool) {
-	if !defences.JoinFence.On() {
+	if !defences.EmptyJoinFence.On() {
 		return true
 	}
 	if f.raised.Load() {

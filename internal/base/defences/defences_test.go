@@ -10,9 +10,9 @@ import (
 
 // A string literal converts to a Rule silently, so the compiler does not catch every misspelt name.
 func TestUnknownRuleIsRefused(t *testing.T) {
-	require.NoError(t, Hints.Validate())
-	require.NoError(t, TableSync.Validate())
-	for _, rule := range []Rule{"", Hints + "x", TableSync[1:], TableSync[:len(TableSync)-1]} {
+	require.NoError(t, HintUntilHeld.Validate())
+	require.NoError(t, TableBeforeManifestTableSync.Validate())
+	for _, rule := range []Rule{"", HintUntilHeld + "x", TableBeforeManifestTableSync[1:], TableBeforeManifestTableSync[:len(TableBeforeManifestTableSync)-1]} {
 		require.ErrorContains(t, rule.Validate(), "unknown switch")
 		require.Panics(t, func() { rule.Disable() })
 	}
@@ -20,12 +20,12 @@ func TestUnknownRuleIsRefused(t *testing.T) {
 
 // A test's deferred calls and its cleanups do not run in the reverse order of their registration.
 func TestRulesAreRestoredInAnyOrder(t *testing.T) {
-	enableHints := Hints.Disable()
-	enableRounds := Rounds.Disable()
-	Rounds.Disable()()
+	enableHints := HintUntilHeld.Disable()
+	enableRounds := HorizonRounds.Disable()
+	HorizonRounds.Disable()()
 	enableHints()
-	require.True(t, Hints.On())
-	require.Equal(t, !invariants.Enabled, Rounds.On())
+	require.True(t, HintUntilHeld.On())
+	require.Equal(t, !invariants.Enabled, HorizonRounds.On())
 	enableRounds()
-	require.True(t, Rounds.On())
+	require.True(t, HorizonRounds.On())
 }

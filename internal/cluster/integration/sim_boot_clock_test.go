@@ -135,5 +135,5 @@ func TestSimStartBesideOneFastClock(t *testing.T) {
 
 func TestSimBootClockDefences(t *testing.T) {
 	sim.SkipUnlessRulesCanBeDisabled(t)
-	launch.RequireTestFailsWithoutRule(t, defences.ComparedClock, "TestSimWrongClockAtBootLeavesNoTrace")
+	launch.RequireTestFailsWithoutRule(t, defences.ComparedFirst, "TestSimWrongClockAtBootLeavesNoTrace")
 }

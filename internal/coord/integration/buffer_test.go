@@ -29,7 +29,7 @@ func elementsOf(key string) (elements []string) {
 // an owner that is cut off wait to become hints.
 func TestSimLargeChangesKeepTheirValues(t *testing.T) {
 	const keys = 6
-	sim.DisableRule(t, defences.Exchange) // It would make up for a hint that is spoilt.
+	sim.DisableRule(t, defences.ExchangeAtACut) // It would make up for a hint that is spoilt.
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Cut(0, 2)
 		together(2*keys, func(i int) {

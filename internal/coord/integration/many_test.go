@@ -379,7 +379,7 @@ func TestOptionsCostNothing(t *testing.T) {
 // TestSimBatchOutcome: a write of a batch that an owner has stored under an earlier stamp is
 // Unknown, not NotApplied, when the time is over before it can be sent again.
 func TestSimBatchOutcome(t *testing.T) {
-	sim.DisableRule(t, defences.Hints)
+	sim.DisableRule(t, defences.HintUntilHeld)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()

@@ -78,7 +78,7 @@ func TestSimCausalNotShadowed(t *testing.T) {
 	for _, raiseTimestamp := range []bool{true, false} {
 		t.Run(fmt.Sprint("raise timestamp ", raiseTimestamp), func(t *testing.T) {
 			if !raiseTimestamp {
-				sim.DisableRule(t, defences.RaiseTimestamp)
+				sim.DisableRule(t, defences.Superseded)
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
@@ -238,9 +238,9 @@ func TestSimCounterReuse(t *testing.T) {
 		}{{"all defences", true, true}, {"fresh actors alone", true, false}, {"none", false, false}} {
 			t.Run(loss.name+", "+tt.name, func(t *testing.T) {
 				if !tt.backups {
-					sim.DisableRule(t, defences.DoubtUnsynced)
+					sim.DisableRule(t, defences.UnsyncedLost)
 					sim.DisableRule(t, defences.StaleDirectory)
-					sim.DisableRule(t, defences.Incomplete)
+					sim.DisableRule(t, defences.IncompleteOwner)
 				}
 				if !tt.fresh {
 					sim.DisableRule(t, defences.FreshActors)
@@ -325,7 +325,7 @@ func TestSimCausalNoSpace(t *testing.T) {
 	for _, first := range []bool{true, false} {
 		t.Run(fmt.Sprint("stored before it is sent ", first), func(t *testing.T) {
 			if !first {
-				sim.DisableRule(t, defences.SyncFirst)
+				sim.DisableRule(t, defences.CausalChainSyncFirst)
 			}
 			var s sim.FaultyDisk
 			sim.Run(t, 1, &kvtest.Options{Configure: s.ConfigureNode(1)}, func(c *kvtest.Cluster) {
@@ -363,7 +363,7 @@ func TestSimCausalTurns(t *testing.T) {
 	for _, turns := range []bool{true, false} {
 		t.Run(fmt.Sprint("one after the other ", turns), func(t *testing.T) {
 			if !turns {
-				sim.DisableRule(t, defences.KeyLocks)
+				sim.DisableRule(t, defences.CausalChainKeyLocks)
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()

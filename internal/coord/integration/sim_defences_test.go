@@ -23,19 +23,19 @@ import (
 // TestSimDefences switches off one rule of reads and causal writes after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "reads do not wait for the read repair", Find: halfWritten, Off: defences.AwaitReadRepair, Backups: []defences.Rule{defences.Exchange, defences.Rounds}, Rule: "K2", Seed: 1},
-		{Name: "reads repair no more than they wait for", Find: staleOwner, Off: defences.ReadRepair, Backups: []defences.Rule{defences.Hints, defences.Exchange, defences.Rounds}, Rule: "K5", Seed: 1},
-		{Name: "slow owners are waited for", Find: frozen, Off: defences.HedgedReads, Rule: "K8", Seed: 1},
-		{Name: "actors live on", Find: counterReuse, Off: defences.FreshActors, Backups: []defences.Rule{defences.DoubtUnsynced}, Rule: "K1", Seed: 1},
-		{Name: "one actor for plain and causal writes", Find: slowOwner, Off: defences.CausalActors, Rule: "K1", Seed: 1},
-		{Name: "causal writes do not take turns", Find: causalShort, Off: defences.KeyLocks, Rule: "K1", Seed: 4},
-		{Name: "causal writes are sent though they are not stored", Find: ownersFillUp, Off: defences.SyncFirst, Rule: "K1", Seed: 1},
-		{Name: "a refusal ends a causal write", Find: ownersFillUp, Off: defences.NextOwner, Rule: "K8", Seed: 1},
-		{Name: "causal writes supersede what they have not seen", Find: causalShort, Off: defences.KeepUnseen, Rule: "K1", Seed: 1},
-		{Name: "any number of siblings", Find: blindWriters, Off: defences.SiblingLimit, Rule: "K8", Seed: 1},
-		{Name: "reads do not heed sessions", Find: sessions, Off: defences.Sessions, Rule: "K3", Seed: 1},
-		{Name: "writes do not heed sessions", Find: sessions, Off: defences.SessionStamps, Rule: "K3", Seed: 2},
-		{Name: "a batch has one answer", Find: ownersFillUp, Off: defences.BatchStatus, Rule: "K7", Seed: 1},
+		{Name: "reads do not wait for the read repair", Find: halfWritten, Off: defences.ReadRepairWait, Backups: []defences.Rule{defences.ExchangeAtACut, defences.HorizonRounds}, Rule: "K2", Seed: 1},
+		{Name: "reads repair no more than they wait for", Find: staleOwner, Off: defences.ReadRepairAllOwners, Backups: []defences.Rule{defences.HintUntilHeld, defences.ExchangeAtACut, defences.HorizonRounds}, Rule: "K5", Seed: 1},
+		{Name: "slow owners are waited for", Find: frozen, Off: defences.HedgedRead, Rule: "K8", Seed: 1},
+		{Name: "actors live on", Find: counterReuse, Off: defences.FreshActors, Backups: []defences.Rule{defences.UnsyncedLost}, Rule: "K1", Seed: 1},
+		{Name: "one actor for plain and causal writes", Find: slowOwner, Off: defences.FreshActorsCausal, Rule: "K1", Seed: 1},
+		{Name: "causal writes do not take turns", Find: causalShort, Off: defences.CausalChainKeyLocks, Rule: "K1", Seed: 4},
+		{Name: "causal writes are sent though they are not stored", Find: ownersFillUp, Off: defences.CausalChainSyncFirst, Rule: "K1", Seed: 1},
+		{Name: "a refusal ends a causal write", Find: ownersFillUp, Off: defences.OneCoordinatorNextOwner, Rule: "K8", Seed: 1},
+		{Name: "causal writes supersede what they have not seen", Find: causalShort, Off: defences.JoinKeepUnseen, Rule: "K1", Seed: 1},
+		{Name: "any number of siblings", Find: blindWriters, Off: defences.BoundedSiblings, Rule: "K8", Seed: 1},
+		{Name: "reads do not heed sessions", Find: sessions, Off: defences.SessionReads, Rule: "K3", Seed: 1},
+		{Name: "writes do not heed sessions", Find: sessions, Off: defences.SessionWrites, Rule: "K3", Seed: 2},
+		{Name: "a batch has one answer", Find: ownersFillUp, Off: defences.KnownOutcomeBatchStatus, Rule: "K7", Seed: 1},
 	})
 }
 

@@ -411,8 +411,8 @@ const (
 // says, one that was not applied is nowhere, then or later, and an unknown one is
 // somewhere or not.
 func TestSimLossPatterns(t *testing.T) {
-	sim.DisableRule(t, defences.SharedTime) // so that an owner whose clock is behind refuses stamps
-	sim.DisableRule(t, defences.Probe)      // so that the first owner is given the write, though nothing reaches it
+	sim.DisableRule(t, defences.ClockBoundSharedTime) // so that an owner whose clock is behind refuses stamps
+	sim.DisableRule(t, defences.OneCoordinatorProbe)  // so that the first owner is given the write, though nothing reaches it
 	const maxRequest = 500 * time.Millisecond
 	for _, causal := range []bool{false, true} {
 		for place := range 4 { // of the coordinator among the owners; the last is none

@@ -87,7 +87,7 @@ func TestSimCounterWithout(t *testing.T) {
 	t.Run("turns", func(t *testing.T) {
 		for _, locks := range []bool{true, false} {
 			if !locks {
-				sim.DisableRule(t, defences.KeyLocks)
+				sim.DisableRule(t, defences.CausalChainKeyLocks)
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()

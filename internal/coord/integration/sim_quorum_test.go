@@ -299,9 +299,9 @@ func missKeys(c *kvtest.Cluster, keys, node int) {
 // TestSimReadRepair: without hints, exchanges and rounds, one read of a key repairs the
 // owners that it finds to be stale, whether or not it waits for them.
 func TestSimReadRepair(t *testing.T) {
-	sim.DisableRule(t, defences.Hints)
-	sim.DisableRule(t, defences.Exchange)
-	sim.DisableRule(t, defences.Rounds)
+	sim.DisableRule(t, defences.HintUntilHeld)
+	sim.DisableRule(t, defences.ExchangeAtACut)
+	sim.DisableRule(t, defences.HorizonRounds)
 	for _, nodes := range []int{3, 5} {
 		for _, level := range []kvstore.Consistency{kvstore.Quorum, kvstore.All} {
 			t.Run(fmt.Sprint(nodes, " owners, ", level), func(t *testing.T) {
@@ -338,9 +338,9 @@ func TestSimReadRepair(t *testing.T) {
 // TestSimReadRepairUnderWay: a read that finds an owner without a record which waits in its
 // log has it written there no second time, whether that owner is asked or reads itself.
 func TestSimReadRepairUnderWay(t *testing.T) {
-	sim.DisableRule(t, defences.Hints)
-	sim.DisableRule(t, defences.Exchange)
-	sim.DisableRule(t, defences.Rounds)
+	sim.DisableRule(t, defences.HintUntilHeld)
+	sim.DisableRule(t, defences.ExchangeAtACut)
+	sim.DisableRule(t, defences.HorizonRounds)
 	const keys, size, behind = 20, 2000, 2
 	for reader, level := range map[int]kvstore.Consistency{0: kvstore.All, behind: kvstore.Quorum} {
 		t.Run(fmt.Sprint("read by node ", reader), func(t *testing.T) {

@@ -170,7 +170,7 @@ func TestSimSlowOwner(t *testing.T) {
 	before, slow := run(t)
 	require.LessOrEqual(t, slow, 2*before)
 	t.Run("without the rule", func(t *testing.T) {
-		sim.DisableRule(t, defences.SlowLast)
+		sim.DisableRule(t, defences.HedgedReadSlowLast)
 		before, slow := run(t)
 		require.Greater(t, slow, 2*before)
 	})

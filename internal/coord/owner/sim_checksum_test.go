@@ -234,12 +234,12 @@ func TestSimChecksumDefences(t *testing.T) {
 		rule defences.Rule
 		test string
 	}{
-		{defences.ChecksumMatch, "TestSimOutsiderFindsAWriteThatOneOwnerMissed"},
-		{defences.ChecksumKnown, "TestSimOutsiderComparesNoUnknownChecksums"},
-		{defences.ChecksumAge, "TestSimOutsiderComparesNoChecksumThatBecameKnownMeanwhile"},
-		{defences.ChecksumAfterRead, "TestSimWriteOvertakesTheFirstOwnersChecksum"},
-		{defences.ChecksumDoubts, "TestSimOwnerWithAPromiseSendsNoChecksum"},
-		{defences.ChecksumEpoch, "TestSimOwnerSendsNoChecksumForAnotherEpoch"},
+		{defences.EqualReadsMatch, "TestSimOutsiderFindsAWriteThatOneOwnerMissed"},
+		{defences.EqualReadsKnown, "TestSimOutsiderComparesNoUnknownChecksums"},
+		{defences.EqualReadsAge, "TestSimOutsiderComparesNoChecksumThatBecameKnownMeanwhile"},
+		{defences.EqualReadsAfterRead, "TestSimWriteOvertakesTheFirstOwnersChecksum"},
+		{defences.EqualReadsDoubts, "TestSimOwnerWithAPromiseSendsNoChecksum"},
+		{defences.EqualReadsEpoch, "TestSimOwnerSendsNoChecksumForAnotherEpoch"},
 	} {
 		t.Run(string(staged.rule), func(t *testing.T) { launch.RequireTestFailsWithoutRule(t, staged.rule, staged.test) })
 	}

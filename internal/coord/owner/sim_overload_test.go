@@ -239,6 +239,6 @@ func TestSimFullQueues(t *testing.T) {
 // TestSimDefences switches off one rule of queues after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "what nobody waits for is done", Find: queued, Off: defences.Expiry, Rule: "K8", Seed: 1},
+		{Name: "what nobody waits for is done", Find: queued, Off: defences.DeadlineTravels, Rule: "K8", Seed: 1},
 	})
 }

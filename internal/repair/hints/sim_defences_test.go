@@ -17,15 +17,15 @@ import (
 
 // TestSimDefences switches off one rule of hints after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	hintsAlone := []defences.Rule{defences.Exchange, defences.Rounds, defences.QuorumReadRepair}
+	hintsAlone := []defences.Rule{defences.ExchangeAtACut, defences.HorizonRounds, defences.ReadRepairQuorum}
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "no hints", Find: missed, Off: defences.Hints, Backups: hintsAlone, Rule: "K5", Seed: 5},
-		{Name: "hints replace each other", Find: hintOrder, Off: defences.HintJoin, Backups: hintsAlone, Rule: "K5", Seed: 1},
-		{Name: "hints are forgotten over a restart", Find: missed, Off: defences.HintLoad, Backups: hintsAlone, Rule: "K5", Seed: 5},
-		{Name: "what came meanwhile counts as delivered", Find: hintRace, Off: defences.HintStamps, Backups: hintsAlone, Rule: "K5", Seed: 3},
-		{Name: "hints that failed count as delivered", Find: hintLoss, Off: defences.HintAck, Backups: hintsAlone, Rule: "K5", Seed: 2},
-		{Name: "sloppy-quorum hints without room", Find: sloppyApart, Off: defences.SloppyHintSpace, Set: func(o *kvstore.Options) { o.HintBytes = 600 }, Rule: "K1", Seed: 1},
-		{Name: "rounds do not heed sloppy-quorum hints", Find: sloppyApart, Off: defences.ClosedHints, Rule: "K1", Seed: 1},
+		{Name: "no hints", Find: missed, Off: defences.HintUntilHeld, Backups: hintsAlone, Rule: "K5", Seed: 5},
+		{Name: "hints replace each other", Find: hintOrder, Off: defences.HintUntilHeldMerge, Backups: hintsAlone, Rule: "K5", Seed: 1},
+		{Name: "hints are forgotten over a restart", Find: missed, Off: defences.HintUntilHeldLoad, Backups: hintsAlone, Rule: "K5", Seed: 5},
+		{Name: "what came meanwhile counts as delivered", Find: hintRace, Off: defences.HintUntilHeldNewerWrite, Backups: hintsAlone, Rule: "K5", Seed: 3},
+		{Name: "hints that failed count as delivered", Find: hintLoss, Off: defences.HintUntilHeldAck, Backups: hintsAlone, Rule: "K5", Seed: 2},
+		{Name: "sloppy-quorum hints without room", Find: sloppyApart, Off: defences.StrictQuorumHintSpace, Set: func(o *kvstore.Options) { o.HintBytes = 600 }, Rule: "K1", Seed: 1},
+		{Name: "rounds do not heed sloppy-quorum hints", Find: sloppyApart, Off: defences.HorizonSloppyHints, Rule: "K1", Seed: 1},
 	})
 }
 

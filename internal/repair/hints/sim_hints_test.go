@@ -288,7 +288,7 @@ func TestSimHintsYieldStanding(t *testing.T) {
 
 // TestSimHintsOff: without hints the node stays behind, so the tests above can fail.
 func TestSimHintsOff(t *testing.T) {
-	sim.DisableRule(t, defences.Hints)
+	sim.DisableRule(t, defences.HintUntilHeld)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()

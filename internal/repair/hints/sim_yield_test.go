@@ -28,12 +28,12 @@ func TestSimYield(t *testing.T) {
 	for _, how := range []string{"hints", "exchange"} {
 		t.Run(how, func(t *testing.T) {
 			if how == "exchange" {
-				sim.DisableRule(t, defences.Hints)
+				sim.DisableRule(t, defences.HintUntilHeld)
 			}
-			sim.DisableRule(t, defences.Rounds)
+			sim.DisableRule(t, defences.HorizonRounds)
 			run := func(yield bool) (mean, caught time.Duration) {
 				if !yield {
-					sim.DisableRule(t, defences.Yield)
+					sim.DisableRule(t, defences.RepairYields)
 				}
 				o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 					o.MemoryBytes = 64 << 20
@@ -93,8 +93,8 @@ func catchUp(c *kvtest.Cluster) (mean, caught time.Duration) {
 // waits, since records are large or others wait for the same rate, exchanges with it come
 // through nonetheless, and keep to the rate.
 func TestSimYieldLongRests(t *testing.T) {
-	sim.DisableRule(t, defences.Exchange)
-	sim.DisableRule(t, defences.Rounds)
+	sim.DisableRule(t, defences.ExchangeAtACut)
+	sim.DisableRule(t, defences.HorizonRounds)
 	const records, rate, burst = 12, 64 << 10, 1 << 20
 	for _, tt := range []struct {
 		name       string
@@ -136,8 +136,8 @@ func TestSimYieldLongRests(t *testing.T) {
 // TestSimYieldPieces: what a node under strain lacks comes to it in pieces, none of which
 // takes much longer than MaxRequest, however slow it takes them.
 func TestSimYieldPieces(t *testing.T) {
-	sim.DisableRule(t, defences.Rounds)
-	sim.DisableRule(t, defences.Exchange)
+	sim.DisableRule(t, defences.HorizonRounds)
+	sim.DisableRule(t, defences.ExchangeAtACut)
 	sim.Run(t, 1, &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 2)
 		c.Settle()

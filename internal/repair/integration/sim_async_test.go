@@ -265,7 +265,7 @@ func TestSimAsyncSnapshot(t *testing.T) {
 		return sim.CountLiveKeys(c, 2, keys)
 	}
 	t.Run("rounds have passed", func(t *testing.T) {
-		needed(t, defences.SameHorizon, o, func(c *kvtest.Cluster) int {
+		needed(t, defences.KeptHorizonSame, o, func(c *kvtest.Cluster) int {
 			fillTables(c, keys)
 			time.Sleep(sim.TwoRounds)
 			snapshot := c.Node(2).Disk().CrashSynced()
@@ -274,7 +274,7 @@ func TestSimAsyncSnapshot(t *testing.T) {
 		})
 	})
 	t.Run("between closing and merging", func(t *testing.T) {
-		needed(t, defences.SameHorizon, o, func(c *kvtest.Cluster) int {
+		needed(t, defences.KeptHorizonSame, o, func(c *kvtest.Cluster) int {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
 			for i := range keys {

@@ -123,7 +123,7 @@ func TestSimChecksumsOfTwo(t *testing.T) {
 // TestSimChecksumsOfAllWrites: owners sum causal and strong writes, deletes and overwrites alike, so that their
 // rounds merge nothing.
 func TestSimChecksumsOfAllWrites(t *testing.T) {
-	sim.DisableRule(t, defences.Exchange) // so that all exchanges are of merges
+	sim.DisableRule(t, defences.ExchangeAtACut) // so that all exchanges are of merges
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) {
 		if i%2 == 1 {
 			o.Conflicts = kvstore.KeepSiblings
@@ -152,8 +152,8 @@ func TestSimChecksumsOfAllWrites(t *testing.T) {
 // TestSimChecksumsUnknown: an owner misses deletes, and then all checksums are emptied. The next round must not
 // take them for equal, or the others would purge the deletes.
 func TestSimChecksumsUnknown(t *testing.T) {
-	sim.DisableRule(t, defences.Hints)
-	sim.DisableRule(t, defences.Exchange)
+	sim.DisableRule(t, defences.HintUntilHeld)
+	sim.DisableRule(t, defences.ExchangeAtACut)
 	for name, upset := range map[string]func(c *kvtest.Cluster){
 		"restarts": func(c *kvtest.Cluster) {
 			for i := range 2 {
@@ -188,7 +188,7 @@ func TestSimChecksumsUnknown(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) {
 			require.Zero(t, stale(t))
-			sim.DisableRule(t, defences.UnknownChecksums)
+			sim.DisableRule(t, defences.EqualChecksumsUnknown)
 			require.Positive(t, stale(t), "the rule is not needed")
 		})
 	}
@@ -249,7 +249,7 @@ func TestSimBackgroundBytes(t *testing.T) {
 	require.Less(t, rate(t), uint64(3000))
 	t.Run("merges without checksums", func(t *testing.T) {
 		sim.DisableRule(t, defences.EqualChecksums)
-		sim.DisableRule(t, defences.Exchange)
+		sim.DisableRule(t, defences.ExchangeAtACut)
 		require.Less(t, rate(t), uint64(5000))
 	})
 }

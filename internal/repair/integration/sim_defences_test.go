@@ -24,21 +24,21 @@ import (
 
 // TestSimDefences switches off one rule of repair after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	roundsAlone := []defences.Rule{defences.Exchange, defences.Hints}
+	roundsAlone := []defences.Rule{defences.ExchangeAtACut, defences.HintUntilHeld}
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "no exchange", Find: behind, Off: defences.Exchange, Backups: []defences.Rule{defences.Hints, defences.Rounds}, Rule: "K5", Seed: 1},
-		{Name: "needs are met by comparisons of what was before", Find: missedLately, Off: defences.NeedCut, Rule: "K5", Seed: 1},
-		{Name: "no rounds", Find: awhileAway, Off: defences.Rounds, Rule: "K5", Seed: 1},
-		{Name: "rounds without those who are away", Find: awhileAway, Off: defences.AllOwners, Backups: []defences.Rule{defences.Exchange, defences.Hints, defences.StaleDirectory}, Rule: "K1", Seed: 2, Check: "horizon"},
-		{Name: "rounds without a merge", Find: awhileAway, Off: defences.Merge, Backups: roundsAlone, Rule: "K1", Seed: 1, Check: "horizon"},
-		{Name: "deletes are forgotten at once", Find: awhileAway, Off: defences.Purge, Backups: []defences.Rule{defences.Hints}, Rule: "K1", Seed: 1},
-		{Name: "what comes late is taken", Find: lateHint, Off: defences.ClosedStamp, Rule: "K1", Seed: 1, Check: "refuse-closed"},
-		{Name: "what was not synced counts after a power cut", Find: lapse, Off: defences.DoubtUnsynced, Backups: []defences.Rule{defences.Hints, defences.Exchange, defences.Rounds}, Rule: "K2", Seed: 1},
-		{Name: "a node with an empty disk counts at once", Find: lostDisk, Off: defences.Replacement, Backups: []defences.Rule{defences.Hints, defences.Exchange, defences.Rounds}, Rule: "K2", Seed: 1},
-		{Name: "who took another's place takes writes at once", Find: followedAlive, Off: defences.RefuseWrites, Rule: "K2", Seed: 1},
-		{Name: "two take places of one partition at once", Find: followedTwice, Off: defences.OneReplacement, Rule: "K2", Seed: 1},
-		{Name: "a causal write brings back what it had read", Find: forgotten, Off: defences.Late, Rule: "K1", Seed: 1},
-		{Name: "a change brings back what it had read", Find: forgottenRead, Off: defences.ForgottenBase, Rule: "K1", Seed: 1},
+		{Name: "no exchange", Find: behind, Off: defences.ExchangeAtACut, Backups: []defences.Rule{defences.HintUntilHeld, defences.HorizonRounds}, Rule: "K5", Seed: 1},
+		{Name: "needs are met by comparisons of what was before", Find: missedLately, Off: defences.ExchangeAtACutRepairRequest, Rule: "K5", Seed: 1},
+		{Name: "no rounds", Find: awhileAway, Off: defences.HorizonRounds, Rule: "K5", Seed: 1},
+		{Name: "rounds without those who are away", Find: awhileAway, Off: defences.HorizonAllOwners, Backups: []defences.Rule{defences.ExchangeAtACut, defences.HintUntilHeld, defences.StaleDirectory}, Rule: "K1", Seed: 2, Check: "horizon"},
+		{Name: "rounds without a merge", Find: awhileAway, Off: defences.HorizonMerge, Backups: roundsAlone, Rule: "K1", Seed: 1, Check: "horizon"},
+		{Name: "deletes are forgotten at once", Find: awhileAway, Off: defences.HorizonPurge, Backups: []defences.Rule{defences.HintUntilHeld}, Rule: "K1", Seed: 1},
+		{Name: "what comes late is taken", Find: lateHint, Off: defences.RefuseClosed, Rule: "K1", Seed: 1, Check: "refuse-closed"},
+		{Name: "what was not synced counts after a power cut", Find: lapse, Off: defences.UnsyncedLost, Backups: []defences.Rule{defences.HintUntilHeld, defences.ExchangeAtACut, defences.HorizonRounds}, Rule: "K2", Seed: 1},
+		{Name: "a node with an empty disk counts at once", Find: lostDisk, Off: defences.IncompleteOwnerReplacement, Backups: []defences.Rule{defences.HintUntilHeld, defences.ExchangeAtACut, defences.HorizonRounds}, Rule: "K2", Seed: 1},
+		{Name: "who took another's place takes writes at once", Find: followedAlive, Off: defences.IncompleteOwnerRefuseWrites, Rule: "K2", Seed: 1},
+		{Name: "two take places of one partition at once", Find: followedTwice, Off: defences.IncompleteOwnerOneReplacement, Rule: "K2", Seed: 1},
+		{Name: "a causal write brings back what it had read", Find: forgotten, Off: defences.RefuseClosedCausal, Rule: "K1", Seed: 1},
+		{Name: "a change brings back what it had read", Find: forgottenRead, Off: defences.HorizonForgottenBase, Rule: "K1", Seed: 1},
 	})
 }
 
@@ -139,17 +139,17 @@ func TestSimDamageDefences(t *testing.T) {
 		run     func(c *kvtest.Cluster) ([]kvtest.Violation, int)
 	}{
 		{"a stale copy is found out", defences.StaleDirectory, kvtest.Options{}, oldDirectory},
-		{"what others forgot is dropped", defences.RecoveryDrop, kvtest.Options{}, oldDirectory},
-		{"enough others", defences.RecoveryQuorum, kvtest.Options{}, missedByTwo},
-		{"enough others in the data centre", defences.RecoveryQuorum, kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
+		{"what others forgot is dropped", defences.IncompleteOwnerDrop, kvtest.Options{}, oldDirectory},
+		{"enough others", defences.IncompleteOwnerQuorum, kvtest.Options{}, missedByTwo},
+		{"enough others in the data centre", defences.IncompleteOwnerQuorum, kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
 			o.DataCenter, o.Read, o.Write = fmt.Sprint("dc", i/3), kvstore.LocalQuorum, kvstore.LocalQuorum
 		}}, missedByTwo},
-		{"the others close first", defences.RecoveryCloses, apart, acknowledgedTwice(&far)},
-		{"a slow read looks again", defences.LookAgain, apart, lostMeanwhile(&far)},
-		{"an incomplete owner", defences.Incomplete, kvtest.Options{}, missedByTwo},
+		{"the others close first", defences.IncompleteOwnerCloseFirst, apart, acknowledgedTwice(&far)},
+		{"a slow read looks again", defences.ReadRepairLookAgain, apart, lostMeanwhile(&far)},
+		{"an incomplete owner", defences.IncompleteOwner, kvtest.Options{}, missedByTwo},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if tt.defence == defences.LookAgain {
+			if tt.defence == defences.ReadRepairLookAgain {
 				sim.DisableRule(t, defences.ReadOnce) // it has this read look again too, as long as the write is recent
 				// The read must have both records after one round trip, but checksums that differ cost a second one.
 				sim.DisableRule(t, defences.EqualReads)

@@ -29,8 +29,8 @@ import (
 // TestSimExchange: what a node missed, without hints and without any client traffic,
 // it gets from exchanges: values, deletes and expiring values.
 func TestSimExchange(t *testing.T) {
-	sim.DisableRule(t, defences.Hints)
-	sim.DisableRule(t, defences.Rounds) // which merge everything
+	sim.DisableRule(t, defences.HintUntilHeld)
+	sim.DisableRule(t, defences.HorizonRounds) // which merge everything
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
@@ -110,9 +110,9 @@ func missWrites(c *kvtest.Cluster, nodes, keys int) {
 // TestSimExchangeOff: without hints and exchanges owners stay apart, so the test above
 // can fail.
 func TestSimExchangeOff(t *testing.T) {
-	sim.DisableRule(t, defences.Hints)
-	sim.DisableRule(t, defences.Exchange)
-	sim.DisableRule(t, defences.Rounds)
+	sim.DisableRule(t, defences.HintUntilHeld)
+	sim.DisableRule(t, defences.ExchangeAtACut)
+	sim.DisableRule(t, defences.HorizonRounds)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		missWrites(c, 3, 100)
 		time.Sleep(10 * time.Minute)
@@ -276,8 +276,8 @@ func TestSimRepairBytes(t *testing.T) {
 	if effort.IsTortureRun() {
 		keys = 1_000_000
 	}
-	sim.DisableRule(t, defences.Exchange)
-	sim.DisableRule(t, defences.Rounds)
+	sim.DisableRule(t, defences.ExchangeAtACut)
+	sim.DisableRule(t, defences.HorizonRounds)
 	for _, tt := range []struct {
 		name   string
 		differ int
@@ -358,8 +358,8 @@ func TestSimRepairTells(t *testing.T) {
 // TestSimRepairEndsWithClose: a node that is closed does not wait for the repair that
 // it is busy with.
 func TestSimRepairEndsWithClose(t *testing.T) {
-	sim.DisableRule(t, defences.Exchange)
-	sim.DisableRule(t, defences.Rounds)
+	sim.DisableRule(t, defences.ExchangeAtACut)
+	sim.DisableRule(t, defences.HorizonRounds)
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 2)

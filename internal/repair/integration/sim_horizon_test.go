@@ -162,7 +162,7 @@ func TestSimRoundsBesideDamage(t *testing.T) {
 func TestSimAwayForAYear(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const days, day = 365, 24 * time.Hour
-	sim.DisableRule(t, defences.Hints)
+	sim.DisableRule(t, defences.HintUntilHeld)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -224,7 +224,7 @@ func TestSimLateHint(t *testing.T) {
 	for _, closes := range []bool{true, false} {
 		t.Run(fmt.Sprint("closes ", closes), func(t *testing.T) {
 			if !closes {
-				sim.DisableRule(t, defences.ClosedStamp)
+				sim.DisableRule(t, defences.RefuseClosed)
 			}
 			sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 4)
@@ -272,9 +272,9 @@ func TestSimLateHint(t *testing.T) {
 // TestSimNoMerge: rounds in which the owners do not merge bring back what was
 // deleted, so the tests above can fail.
 func TestSimNoMerge(t *testing.T) {
-	sim.DisableRule(t, defences.Hints)
-	sim.DisableRule(t, defences.Exchange)
-	sim.DisableRule(t, defences.Merge)
+	sim.DisableRule(t, defences.HintUntilHeld)
+	sim.DisableRule(t, defences.ExchangeAtACut)
+	sim.DisableRule(t, defences.HorizonMerge)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		deleted := deleteAll(c, 20, 2)
 		c.Restart(2)
@@ -442,11 +442,11 @@ func TestSimSessionAfterPurgeAndNewCounter(t *testing.T) {
 // TestSimLateSibling: a causal write that was made of what its coordinator had read before a
 // round, and comes after it, brings back no sibling that was deleted and forgotten.
 func TestSimLateSibling(t *testing.T) {
-	sim.DisableRule(t, defences.Hints)
-	sim.DisableRule(t, defences.Exchange)
-	sim.DisableRule(t, defences.Rounds) // the test drives them
-	var stall [3]atomic.Bool            // the next read of a table
-	slowFrom, slowTo := -1, -1          // a link on which messages take 8 s
+	sim.DisableRule(t, defences.HintUntilHeld)
+	sim.DisableRule(t, defences.ExchangeAtACut)
+	sim.DisableRule(t, defences.HorizonRounds) // the test drives them
+	var stall [3]atomic.Bool                   // the next read of a table
+	slowFrom, slowTo := -1, -1                 // a link on which messages take 8 s
 	o := &kvtest.Options{
 		Configure: func(i int, o *kvstore.Options) {
 			o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {

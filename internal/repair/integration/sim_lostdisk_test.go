@@ -556,7 +556,7 @@ func TestSimRebuildOfStaleDirectory(t *testing.T) {
 		o.Partitions = 64
 		sim.DelayTableReads(o, &delay)
 	}}
-	needed(t, defences.RecoveryDrop, o, func(c *kvtest.Cluster) int {
+	needed(t, defences.IncompleteOwnerDrop, o, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
 		time.Sleep(sim.TwoRounds)
 		delay.Store(int64(500 * time.Millisecond))
@@ -585,7 +585,7 @@ func TestSimRebuildOfStaleDirectory(t *testing.T) {
 func TestSimRebuildFromStaleDirectory(t *testing.T) {
 	const keys = 30
 	sim.DisableRule(t, defences.StaleDirectory)
-	sim.DisableRule(t, defences.Exchange)
+	sim.DisableRule(t, defences.ExchangeAtACut)
 	needed(t, defences.RebuildHighest, nil, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
 		time.Sleep(sim.TwoRounds)
@@ -611,7 +611,7 @@ func TestSimRebuildInTurnsFromStaleDirectory(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	const keys = 100
 	sim.DisableRule(t, defences.StaleDirectory)
-	sim.DisableRule(t, defences.Exchange)
+	sim.DisableRule(t, defences.ExchangeAtACut)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.Partitions = 1
 		o.MemoryBytes = 256 << 20

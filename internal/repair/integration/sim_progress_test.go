@@ -317,7 +317,7 @@ func TestSimRebuildRestartsAfterALoss(t *testing.T) {
 	}
 	require.Zero(t, missingKeys(t))
 	t.Run("without RecoveryLosses", func(t *testing.T) {
-		sim.DisableRule(t, defences.RecoveryLosses)
+		sim.DisableRule(t, defences.KeptProgressLosses)
 		require.NotZero(t, missingKeys(t))
 	})
 }
@@ -361,7 +361,7 @@ func TestSimRebuildRestartsWithOtherOwners(t *testing.T) {
 		t.Run(change.name, func(t *testing.T) {
 			require.GreaterOrEqual(t, recordsAfterChange(t), uint64(slowKeys))
 			t.Run("without RecoveryOwners", func(t *testing.T) {
-				sim.DisableRule(t, defences.RecoveryOwners)
+				sim.DisableRule(t, defences.KeptProgressOwners)
 				require.Less(t, recordsAfterChange(t), uint64(slowKeys))
 			})
 		})
@@ -390,7 +390,7 @@ func TestSimRecoveryBesideAMove(t *testing.T) {
 	recovered, unchanged := firstRecovered(t)
 	require.Equal(t, unchanged, recovered)
 	t.Run("without RecoveryOwners", func(t *testing.T) {
-		sim.DisableRule(t, defences.RecoveryOwners)
+		sim.DisableRule(t, defences.KeptProgressOwners)
 		recovered, unchanged := firstRecovered(t)
 		require.Greater(t, recovered, unchanged)
 	})

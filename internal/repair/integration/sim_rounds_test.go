@@ -28,8 +28,8 @@ import (
 // TestSimExchangePieces: what takes longer to read than a request may is compared piece
 // by piece, also within one partition, and so are the reads of what differs.
 func TestSimExchangePieces(t *testing.T) {
-	sim.DisableRule(t, defences.Exchange)
-	sim.DisableRule(t, defences.Rounds)
+	sim.DisableRule(t, defences.ExchangeAtACut)
+	sim.DisableRule(t, defences.HorizonRounds)
 	var delay atomic.Int64
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) {
 		o.MaxRequest, o.Partitions, o.MemoryBytes = time.Second, 1, 4<<20
@@ -68,7 +68,7 @@ func TestSimExchangePieces(t *testing.T) {
 // before the other one does, gets it in rounds, and they finish.
 func TestSimLaggingRound(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	sim.DisableRule(t, defences.Exchange)
+	sim.DisableRule(t, defences.ExchangeAtACut)
 	keys := 150_000 // in two pieces
 	if effort.IsTortureRun() {
 		keys = 600_000
@@ -151,8 +151,8 @@ func TestSimRoundNewer(t *testing.T) {
 	// The read must find the delete in its first round trip, but checksums that differ cost a second one.
 	sim.DisableRule(t, defences.EqualReads)
 
-	sim.DisableRule(t, defences.Exchange) // it would bring the delete to the others at once
-	var far atomic.Int64                  // how long a message from node 3 takes
+	sim.DisableRule(t, defences.ExchangeAtACut) // it would bring the delete to the others at once
+	var far atomic.Int64                        // how long a message from node 3 takes
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy = i == 3 }, Distance: func(from, _ int) time.Duration {
 		if from == 3 {
 			return time.Duration(far.Load())
@@ -203,8 +203,8 @@ func TestSimRoundNewer(t *testing.T) {
 // value comes back, and the deletes are forgotten by a later round.
 func TestSimRoundCrashes(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	sim.DisableRule(t, defences.Hints)
-	sim.DisableRule(t, defences.Exchange)
+	sim.DisableRule(t, defences.HintUntilHeld)
+	sim.DisableRule(t, defences.ExchangeAtACut)
 	for place, name := range []string{"the driver", "who missed the deletes"} {
 		t.Run(name, func(t *testing.T) {
 			steps := 0
@@ -385,7 +385,7 @@ func TestSimRoundOfLargePartition(t *testing.T) {
 
 // TestSimMergeEndsWithItsEpoch: no work goes into a round that cannot be recorded any more.
 func TestSimMergeEndsWithItsEpoch(t *testing.T) {
-	sim.DisableRule(t, defences.Exchange) // so that all exchanges are of merges
+	sim.DisableRule(t, defences.ExchangeAtACut) // so that all exchanges are of merges
 	largeStore(t, 1, func(c *kvtest.Cluster, _ func() int) {
 		exchangesIn := func(d time.Duration) uint64 {
 			count := func() uint64 { return c.Node(0).DB().Metrics().Exchanges + c.Node(1).DB().Metrics().Exchanges }

@@ -55,7 +55,7 @@ func heldAfterCompaction(c *kvtest.Cluster, node int, key string) int {
 
 // TestSimOneClockStripsNothing: a clock that leaps costs no value, whether or not its node can reach others.
 func TestSimOneClockStripsNothing(t *testing.T) {
-	sim.DisableRule(t, defences.Rounds) // so that the horizon is old enough for stripping
+	sim.DisableRule(t, defences.HorizonRounds) // so that the horizon is old enough for stripping
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Settle()
 		_, err := c.Node(0).DB().Put(c.T.Context(), "k", make([]byte, 1000), kvstore.TTL(time.Hour), kvstore.All)

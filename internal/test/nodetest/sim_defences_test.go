@@ -23,21 +23,21 @@ import (
 // TestSimDefences switches off one rule after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	sim.RequireBugsDetected(t, []sim.InjectedBug{
-		{Name: "reads do not repair", Find: storm, Off: defences.QuorumReadRepair, Rule: "K2", Seed: 1},
-		{Name: "reads of a key with one writer do not repair", Find: oneWriter, Off: defences.QuorumReadRepair, Rule: "K4", Seed: 5},
-		{Name: "digests that differ do not count", Find: storm, Off: defences.Digests, Rule: "K2", Seed: 1},
-		{Name: "superseded writes are acknowledged", Find: storm, Off: defences.RaiseTimestamp, Rule: "K2", Seed: 51},
-		{Name: "failed writes left nothing", Find: storm, Off: defences.Outcomes, Rule: "K7", Seed: 1},
+		{Name: "reads do not repair", Find: storm, Off: defences.ReadRepairQuorum, Rule: "K2", Seed: 1},
+		{Name: "reads of a key with one writer do not repair", Find: oneWriter, Off: defences.ReadRepairQuorum, Rule: "K4", Seed: 5},
+		{Name: "digests that differ do not count", Find: storm, Off: defences.ReadRepairDigests, Rule: "K2", Seed: 1},
+		{Name: "superseded writes are acknowledged", Find: storm, Off: defences.Superseded, Rule: "K2", Seed: 51},
+		{Name: "failed writes left nothing", Find: storm, Off: defences.KnownOutcome, Rule: "K7", Seed: 1},
 		{Name: "reads at One", Find: storm, Set: func(o *kvstore.Options) { o.Read = kvstore.One }, Rule: "K2", Seed: 1},
 		{Name: "writes at One", Find: storm, Set: func(o *kvstore.Options) { o.Write = kvstore.One }, Rule: "K2", Seed: 1},
 		{Name: "acknowledged before the sync", Find: blackout, Set: func(o *kvstore.Options) { o.Sync = kvstore.SyncNever }, Rule: "K1", Seed: 1},
-		{Name: "any stamp is taken", Find: clockJump, Off: defences.FutureStamps, Backups: []defences.Rule{defences.SharedTime}, Rule: "K8", Seed: 1},
-		{Name: "a node with a wrong clock is left alone", Find: wrongClock, Off: defences.HandOver, Rule: "K8", Seed: 1},
-		{Name: "stamps follow the own clock", Find: clocksPutRight, Off: defences.SharedTime, Rule: "K8", Seed: 1},
-		{Name: "stamps begin anew at a start", Find: clockBack, Off: defences.Ceiling, Backups: []defences.Rule{defences.RaiseTimestamp}, Rule: "K2", Seed: 1},
-		{Name: "values do not expire", Find: expiring, Off: defences.TTL, Rule: "K6", Seed: 1},
-		{Name: "data is taken while members join", Find: joining, Off: defences.JoinFence, Rule: "K2", Seed: 1},
-		{Name: "hints do not yield to clients' writes", Find: stormOfRetries, Off: defences.HintYield, Rule: "K8", Seed: 1},
+		{Name: "any stamp is taken", Find: clockJump, Off: defences.ClockBoundFuture, Backups: []defences.Rule{defences.ClockBoundSharedTime}, Rule: "K8", Seed: 1},
+		{Name: "a node with a wrong clock is left alone", Find: wrongClock, Off: defences.HandedOver, Rule: "K8", Seed: 1},
+		{Name: "stamps follow the own clock", Find: clocksPutRight, Off: defences.ClockBoundSharedTime, Rule: "K8", Seed: 1},
+		{Name: "stamps begin anew at a start", Find: clockBack, Off: defences.ClockCeiling, Backups: []defences.Rule{defences.Superseded}, Rule: "K2", Seed: 1},
+		{Name: "values do not expire", Find: expiring, Off: defences.DeadlineStaysOnRead, Rule: "K6", Seed: 1},
+		{Name: "data is taken while members join", Find: joining, Off: defences.EmptyJoinFence, Rule: "K2", Seed: 1},
+		{Name: "hints do not yield to clients' writes", Find: stormOfRetries, Off: defences.RepairYieldsHints, Rule: "K8", Seed: 1},
 	})
 }
 

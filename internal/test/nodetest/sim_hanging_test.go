@@ -228,7 +228,7 @@ func TestSimHangsMidway(t *testing.T) {
 // TestSimHangingOwnerKeeps: without the question the owner that hangs is given the write, and
 // keeps it.
 func TestSimHangingOwnerKeeps(t *testing.T) {
-	sim.DisableRule(t, defences.Probe)
+	sim.DisableRule(t, defences.OneCoordinatorProbe)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()

@@ -135,7 +135,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // Checksum returns the CRC32C of the file number and offset (8 bytes each, little-endian) followed by content. Data
 // written to the wrong offset or the wrong file therefore fails verification.
 func Checksum(file uint64, off int64, content []byte) uint32 {
-	if !defences.ChecksumPlace.On() {
+	if !defences.VerifiedBlocksPlace.On() {
 		file = 0
 		off = 0
 	}

@@ -67,7 +67,7 @@ func (r *Reader) blockSpan(i int) base.Span {
 	if i+1 == len(first) {
 		return base.Span{Lo: first[i], Hi: r.meta.MaxToken}
 	}
-	if !defences.SharedToken.On() {
+	if !defences.IntactBlocksSharedToken.On() {
 		return base.Span{Lo: first[i], Hi: max(first[i], first[i+1]-1)}
 	}
 	// Several keys can share a token, so the block may end with the token at which the next one begins.

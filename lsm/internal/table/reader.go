@@ -175,7 +175,7 @@ func (r *Reader) loadBlock(x *Index, i int, s *Scratch) (block, error) {
 func (r *Reader) decodeBlock(x *Index, i int, stored []byte, s *Scratch) (block, error) {
 	off := int64(x.offset[i])
 	n := len(stored) - 4
-	if want, found := blockChecksums(r.meta.ID, x.offset[i], stored); want != found && defences.BlockChecksum.On() {
+	if want, found := blockChecksums(r.meta.ID, x.offset[i], stored); want != found && defences.VerifiedBlocks.On() {
 		return block{}, base.Corrupt(r.name, off, want, found)
 	}
 	kind := stored[n-1]

@@ -93,7 +93,7 @@ func TestSimMoveLosesDeletes(t *testing.T) {
 	}
 	t.Run("with StreamForgets", func(t *testing.T) { require.Zero(t, scene(t)) })
 	t.Run("without", func(t *testing.T) {
-		sim.DisableRule(t, defences.StreamForgets)
+		sim.DisableRule(t, defences.WholePagesDrop)
 		require.NotZero(t, scene(t), "the rule is not needed")
 	})
 }

@@ -241,7 +241,7 @@ func TestSimAnInterruptionOutlastsARestart(t *testing.T) {
 	}
 	require.Equal(t, 1, interruptions(t))
 	t.Run("without AbortOnce", func(t *testing.T) {
-		sim.DisableRule(t, defences.AbortOnce)
+		sim.DisableRule(t, defences.MissingFirstOnce)
 		require.Equal(t, 2, interruptions(t))
 	})
 }
