@@ -242,7 +242,7 @@ func buildMutation[Option any](p crdtLocation, m crdt.Mutation, opts []Option) (
 			if o == 0 {
 				return m, Default, errs.Invalidf("a change cannot remove an expiry{; to keep it, leave ExpiresAt out|}")
 			}
-			m.TTL = max(time.UnixMilli(int64(o)).Sub(run.Now()), time.Millisecond)
+			m.TTL = max(time.Until(time.UnixMilli(int64(o))), time.Millisecond)
 			m.IfNone = false
 		case keepTTLOption:
 			keep = true

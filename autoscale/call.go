@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
@@ -17,7 +18,7 @@ const maxTries = 5
 // a backoff. Another member's call can be taken over only if the call has timed out or its caller is gone.
 func (s *scaler) canCallProvisioner(status kvstore.Status) bool {
 	in := s.intent
-	age := run.Since(s.intentSeen)
+	age := time.Since(s.intentSeen)
 	if in.Actor == "" {
 		return in.Tries == 0 || in.Tries >= maxTries || age >= s.Interval<<(in.Tries-1)
 	}

@@ -7,9 +7,9 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/run"
 )
 
 // namePrefix is the prefix of the IDs of nodes that this package starts.
@@ -17,7 +17,7 @@ const namePrefix = "auto-"
 
 // evaluateLoad takes one load measurement, and proposes adding or removing a node if the policy calls for it.
 func (s *scaler) evaluateLoad(ctx context.Context) error {
-	began := run.Now()
+	began := time.Now()
 	earlier := s.trends
 	s.trends = map[string]*loadTrend{}
 	centres, err := s.measureLoads(ctx)
@@ -27,7 +27,7 @@ func (s *scaler) evaluateLoad(ctx context.Context) error {
 	for name, nodes := range centres {
 		s.trends[name] = s.updateTrend(earlier[name], began, nodes, s.db.Ring().N())
 	}
-	if run.Since(s.epochSeen) < s.CoolDown {
+	if time.Since(s.epochSeen) < s.CoolDown {
 		return nil
 	}
 	// Start after the data centre that was scaled last. Otherwise one whose scaling keeps failing would starve the
@@ -38,7 +38,7 @@ func (s *scaler) evaluateLoad(ctx context.Context) error {
 	}
 	for _, name := range names {
 		t := s.trends[name]
-		if held := run.Since(t.since); (t.want == stepStart && held >= s.GrowAfter) || (t.want == stepLeave && held >= s.ShrinkAfter) {
+		if held := time.Since(t.since); (t.want == stepStart && held >= s.GrowAfter) || (t.want == stepLeave && held >= s.ShrinkAfter) {
 			why := s.proposeScaling(ctx, centres[name], t)
 			if why == nil {
 				return nil
@@ -85,7 +85,7 @@ func (s *scaler) proposeScaling(ctx context.Context, nodes []nodeLoad, t *loadTr
 		return err
 	}
 	// Include the time in the ID, because epoch numbers repeat if the cluster is recreated.
-	id := fmt.Sprintf("%d-%s", s.epoch+1, strconv.FormatInt(run.Now().UnixMilli(), 36))
+	id := fmt.Sprintf("%d-%s", s.epoch+1, strconv.FormatInt(time.Now().UnixMilli(), 36))
 	o := Order{ID: id, NodeID: namePrefix + id, Zone: smallestZone(nodes), DataCenter: nodes[0].DataCenter, Reason: t.reason}
 	if t.want == stepLeave {
 		n := pickNodeToRemove(nodes)

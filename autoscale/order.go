@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/run"
 )
 
 // continueScalingOperation takes the next step in adding or removing a node, if that step is due.
@@ -58,8 +58,8 @@ func (s *scaler) awaitJoin(ctx context.Context, status kvstore.Status, m *kvstor
 	case m != nil && !m.Joining:
 		return s.advanceToStep(ctx, stepIdle)
 	case m != nil && status.Change != nil && status.Change.Waiting == "":
-		s.lastProgress = run.Now()
-	case run.Since(s.lastProgress) > s.Timeout:
+		s.lastProgress = time.Now()
+	case time.Since(s.lastProgress) > s.Timeout:
 		return s.abandonStep(ctx, stepCancel, "it has not come, or does not get its data")
 	}
 	return nil
@@ -70,8 +70,8 @@ func (s *scaler) awaitLeave(ctx context.Context, status kvstore.Status, m *kvsto
 	case m == nil:
 		return s.advanceToStep(ctx, stepStop)
 	case m.Leaving:
-		s.lastProgress = run.Now()
-	case run.Since(s.lastProgress) > s.Timeout:
+		s.lastProgress = time.Now()
+	case time.Since(s.lastProgress) > s.Timeout:
 		return s.abandonStep(ctx, stepIdle, "it does not leave: it is down, or does not call Run")
 	case m.Self && s.intent.Tries == 0:
 		return s.leaveCluster(ctx, status)

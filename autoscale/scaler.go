@@ -69,7 +69,7 @@ func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisi
 	s := &scaler{Policy: policy.withDefaults(), db: db, provisioner: provisioner, self: status.NodeID}
 	defer s.calls.Wait()
 	// Stagger the members, so that members that start together do not propose at the same time.
-	next := run.Now().Add(time.Duration(ring.Token(s.self) % uint64(s.Interval)))
+	next := time.Now().Add(time.Duration(ring.Token(s.self) % uint64(s.Interval)))
 	logged := ""
 	for !errors.Is(err, kvstore.ErrClosed) && ctx.Err() == nil {
 		if r := db.Ring(); r != nil && r.N() > s.Max {
@@ -81,8 +81,8 @@ func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisi
 			logged = err.Error()
 			s.Logger.Info("autoscale: waiting", "why", err)
 		}
-		if run.Pause(ctx, next.Sub(run.Now())) == nil {
-			next = run.Now().Add(s.Interval)
+		if run.Pause(ctx, time.Until(next)) == nil {
+			next = time.Now().Add(s.Interval)
 			err = s.runOnce(ctx)
 		}
 	}
@@ -94,7 +94,7 @@ func (s *scaler) runOnce(ctx context.Context) error {
 	switch err := s.reloadScalingState(ctx); {
 	case err != nil || !s.shouldDriveScaling():
 		s.trends = nil
-		s.lastProgress = run.Now()
+		s.lastProgress = time.Now()
 		return err
 	case s.intent.Step == stepIdle || s.usesStandbys():
 		return s.evaluateLoad(ctx)
@@ -133,15 +133,15 @@ func (s *scaler) reloadScalingState(ctx context.Context) error {
 	in, err := decodeScalingState(b)
 	owners := s.currentOwners()
 	if epoch != s.epoch && (!s.usesStandbys() || in != s.intent || !slices.Equal(owners, s.owners)) {
-		s.epochSeen = run.Now()
+		s.epochSeen = time.Now()
 		s.trends = nil
 	}
 	s.epoch = epoch
 	s.owners = owners
 	if in != s.intent {
 		s.intent = in
-		s.intentSeen = run.Now()
-		s.lastProgress = run.Now()
+		s.intentSeen = time.Now()
+		s.lastProgress = time.Now()
 	}
 	return err
 }

@@ -9,7 +9,6 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/run"
 )
 
 // An Archive reads the continuous backup that nodes write with kvstore.Options.Archive, even while they are
@@ -65,12 +64,12 @@ func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.PointInTime
 	if v, err := c.ViewAt(a.cluster, at, 0); err == nil && v.Reached == at {
 		return v, nil
 	}
-	c, err := c.RefreshUntilRestorable(ctx, at, run.Now)
+	c, err := c.RefreshUntilRestorable(ctx, at, time.Now)
 	if err != nil {
 		return nil, err
 	}
 	a.catalog.Store(c)
-	v, err := c.ViewAt(a.cluster, at, run.Now().UnixMilli())
+	v, err := c.ViewAt(a.cluster, at, time.Now().UnixMilli())
 	return v, a.remote.WithListingOrder(err)
 }
 

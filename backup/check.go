@@ -104,7 +104,7 @@ func Check(backupDirs []string, o *Options) (Set, error) {
 	if err != nil {
 		return Set{}, err
 	}
-	life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler)})
+	life := run.NewLifecycle(run.Settings{Clock: time.Now, Logger: slog.New(slog.DiscardHandler)})
 	defer life.Stop()
 	var (
 		set    Set

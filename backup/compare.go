@@ -147,7 +147,7 @@ const expiryMargin = time.Minute
 // mayHaveChangedSinceSnapshot reports whether an item may legitimately differ between the archive and the cluster. That is the
 // case if it was written after the archived snapshot, or if it has expired or is about to.
 func (c *archiveComparer) mayHaveChangedSinceSnapshot(it kvstore.Item) bool {
-	return it.Modified.After(c.Comparison.At) || (it.Found() && !it.Expires.IsZero() && it.Expires.Before(run.Now().Add(expiryMargin)))
+	return it.Modified.After(c.Comparison.At) || (it.Found() && !it.Expires.IsZero() && it.Expires.Before(time.Now().Add(expiryMargin)))
 }
 
 // archivedItemMatchesLive reports whether an archived item matches the cluster's item. It compares siblings individually,

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/transport"
@@ -47,7 +46,7 @@ func (c *isolationCheck) setProbeKey(key string) { c.key.Store(&key) }
 
 // suspect starts the probes, unless the node has recently been suspected wrongly.
 func (c *isolationCheck) suspect() {
-	if at := c.falseAlarmAt.Load(); at == nil || run.Since(*at) >= pauseAfterFalseAlarm {
+	if at := c.falseAlarmAt.Load(); at == nil || time.Since(*at) >= pauseAfterFalseAlarm {
 		c.isSuspected.Store(true)
 	}
 }
@@ -69,7 +68,7 @@ func (c *isolationCheck) probeIfSuspected(peer *transport.Peer) {
 	}
 	// An outage of another data centre is no reason to prefer one local node to another.
 	q.Level = coord.LocalQuorum
-	if err := peer.Call(uint8(q.Op), run.Now().Add(wire.Heartbeat), nil, q.Append(nil), c, tag); err != nil {
+	if err := peer.Call(uint8(q.Op), time.Now().Add(wire.Heartbeat), nil, q.Append(nil), c, tag); err != nil {
 		c.isProbing.Store(false)
 	}
 }
@@ -83,7 +82,7 @@ func (c *isolationCheck) Complete(tag uint64, reply []byte, err error) {
 	case errors.Is(answer.Err, ErrDenied):
 		c.wasDenied[tag].Store(true)
 	case !isIsolated && !wasIsolated:
-		c.falseAlarmAt.Store(new(run.Now()))
+		c.falseAlarmAt.Store(new(time.Now()))
 	}
 	c.isSuspected.Store(isIsolated)
 	c.isProbing.Store(false)

@@ -77,7 +77,7 @@ func (l *link) pollClusterLayout(peer *transport.Peer) error {
 	for q := (wire.Request{Op: wire.AwaitLayout}); ; {
 		q.Value, _ = json.Marshal(wire.LayoutRequest{Epoch: l.table.Load().epoch}) // Encoding this struct cannot fail.
 		var a replyOrError
-		answers, err := sendAsync(peer, &q, run.Now().Add(heartbeatTimeout))
+		answers, err := sendAsync(peer, &q, time.Now().Add(heartbeatTimeout))
 		if errors.Is(err, transport.ErrBusy) && l.life.SleepUnlessStopped(minRedialBackoff) {
 			continue
 		} else if err == nil {

@@ -3,7 +3,6 @@ package client
 import (
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/wire"
 )
@@ -56,6 +55,6 @@ func (t *task) sendProbe(r *route) <-chan replyOrError {
 		q.Level = coord.LocalQuorum
 	}
 	// A probe that cannot be sent is treated like one that gets no answer.
-	answers, _ := sendAsync(r.peer, &q, run.Now().Add(heartbeatTimeout))
+	answers, _ := sendAsync(r.peer, &q, time.Now().Add(heartbeatTimeout))
 	return answers
 }

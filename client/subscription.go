@@ -92,7 +92,7 @@ func (s *subscription) run() {
 	s.client.subscriptions.Unlock()
 	close(s.done)
 	// Unsubscribe. If this request is lost, the subscription times out on the node.
-	_, _ = sendAsync(s.route.peer, s.newSubscribeRequest(false, nil), run.Now().Add(heartbeatTimeout))
+	_, _ = sendAsync(s.route.peer, s.newSubscribeRequest(false, nil), time.Now().Add(heartbeatTimeout))
 }
 
 func (s *subscription) newSubscribeRequest(first bool, steps []wire.WatchCommand) *wire.Request {
@@ -117,7 +117,7 @@ func (s *subscription) pollLoop() (err error) {
 			}
 		}
 		if listenReply == nil && begun && err == nil {
-			asked = run.Now()
+			asked = time.Now()
 			listenReply, err = s.sendAsync(&wire.Request{Op: wire.Listen, Number: s.number})
 		}
 		if err != nil {
@@ -141,9 +141,9 @@ func (s *subscription) pollLoop() (err error) {
 
 // sendAsync sends q, retrying for up to heartbeatTimeout while the connection is busy.
 func (s *subscription) sendAsync(q *wire.Request) (<-chan replyOrError, error) {
-	for until := run.Now().Add(heartbeatTimeout); ; {
-		answers, err := sendAsync(s.route.peer, q, run.Now().Add(heartbeatTimeout))
-		if !errors.Is(err, transport.ErrBusy) || run.Now().After(until) || !s.client.life.SleepUnlessStopped(time.Millisecond) {
+	for until := time.Now().Add(heartbeatTimeout); ; {
+		answers, err := sendAsync(s.route.peer, q, time.Now().Add(heartbeatTimeout))
+		if !errors.Is(err, transport.ErrBusy) || time.Now().After(until) || !s.client.life.SleepUnlessStopped(time.Millisecond) {
 			return answers, err
 		}
 	}
@@ -171,7 +171,7 @@ func (s *subscription) deliverUpdates(a *replyOrError, requestedAt time.Time) er
 	if err = cmp.Or(a.transportErr, a.Err, err); err != nil {
 		return err
 	}
-	s.lastReplyAt = run.Now()
+	s.lastReplyAt = time.Now()
 	s.client.subscriptions.Lock()
 	defer s.client.subscriptions.Unlock()
 	for _, n := range all {

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"
@@ -58,7 +57,7 @@ func (m *memberTracker) buildTableLocked() *routingTable {
 		ring:           m.mu.ring,
 		zone:           m.opts.Zone,
 		allProbed:      true,
-		readyChangedAt: run.Now(),
+		readyChangedAt: time.Now(),
 		replaced:       make(chan struct{}),
 	}
 	if m.mu.first != nil {

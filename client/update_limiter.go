@@ -107,7 +107,7 @@ func newDeadlineSemaphore(n int) deadlineSemaphore {
 }
 
 func (p deadlineSemaphore) acquire(ctx context.Context, deadline time.Time) error {
-	halfway := deadline.Add(run.Since(deadline) / 2)
+	halfway := deadline.Add(time.Since(deadline) / 2)
 	err := p.slots.LockWithDeadline(ctx, halfway)
 	if err == nil {
 		return nil

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
@@ -162,7 +163,7 @@ func (s *ndjsonStream) readItems(keys []string) ([]kvstore.Item, error) {
 		return s.handler.kv.GetMany(ctx, keys, s.level)
 	}
 	s.readClaim.Hurry(false)
-	if err := s.readClaim.Reserve(&s.readClaim, run.Now().Add(s.handler.opts.Patience), len(keys)*assumedValueBytes); err != nil {
+	if err := s.readClaim.Reserve(&s.readClaim, time.Now().Add(s.handler.opts.Patience), len(keys)*assumedValueBytes); err != nil {
 		return nil, err
 	}
 	items, err := s.handler.kv.GetMany(ctx, keys, s.level)

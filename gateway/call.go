@@ -16,7 +16,6 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/access"
 	"example.com/kvstore/internal/base/group"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/load/room"
 	"example.com/kvstore/internal/web"
@@ -116,7 +115,7 @@ func (c *call) readBody() ([]byte, error) {
 		limit = n
 	}
 	// Ignore the error, because not every ResponseWriter supports deadlines.
-	_ = http.NewResponseController(c.w).SetReadDeadline(run.Now().Add(c.handler.opts.Patience))
+	_ = http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(c.handler.opts.Patience))
 	from := http.MaxBytesReader(c.w, c.r.Body, c.handler.opts.MaxBodyBytes)
 	var b []byte
 	for {
@@ -155,7 +154,7 @@ func (c *call) bodyError(err error) error {
 }
 
 // extendWriteDeadline sets the response's write deadline to Options.Patience from now.
-func (c *call) extendWriteDeadline() { c.setWriteDeadline(run.Now().Add(c.handler.opts.Patience)) }
+func (c *call) extendWriteDeadline() { c.setWriteDeadline(time.Now().Add(c.handler.opts.Patience)) }
 
 func (c *call) setWriteDeadline(t time.Time) {
 	// Ignore the error, because not every ResponseWriter supports deadlines.

@@ -129,7 +129,7 @@ func (k *lockKey) deleteIfOwned(ctx context.Context, condition kvstore.DeleteOpt
 // reproducible.
 func (k *lockKey) retryDelay(attempt int) time.Duration {
 	longest := min(2*time.Millisecond<<min(attempt, 16), k.ttl/4, maxBackoff)
-	return longest/2 + time.Duration(run.MixBits(uint64(run.Now().UnixNano()))%uint64(longest/2))
+	return longest/2 + time.Duration(run.MixBits(uint64(time.Now().UnixNano()))%uint64(longest/2))
 }
 
 // checkKVSupportsConditions returns an error if the KV accepts a write with a false condition, as a fake or a wrapper might.

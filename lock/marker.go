@@ -3,9 +3,9 @@ package lock
 import (
 	"bytes"
 	"context"
+	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/run"
 )
 
 // isEmptyQueueMarker reports whether an item is a wait queue without entries.
@@ -26,7 +26,7 @@ func (q *queue) renewEmptyQueueIfDue(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	isDue := func(it kvstore.Item) bool {
-		return !it.Found() || (isEmptyQueueMarker(it) && it.Expires.Sub(run.Now()) < q.ttl*2/3)
+		return !it.Found() || (isEmptyQueueMarker(it) && time.Until(it.Expires) < q.ttl*2/3)
 	}
 	current, _ := q.lock.kv.Get(ctx, q.name, kvstore.Quorum)
 	if !isDue(current) {

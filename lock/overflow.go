@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/run"
 )
 
 const (
@@ -79,7 +78,7 @@ func (o *overflowQueue) takeArrivalNumber(ctx context.Context) (*queue, kvstore.
 // renewArrivalCounterIfDue extends the TTL of the counter that numbers a lock's waiters. Otherwise the counter could
 // expire during a long wait in which no new waiter increments it.
 func (o *overflowQueue) renewArrivalCounterIfDue(ctx context.Context) {
-	if run.Since(o.counterRenewedAt) < counterTTL/3 {
+	if time.Since(o.counterRenewedAt) < counterTTL/3 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
@@ -107,7 +106,7 @@ func (o *overflowQueue) updateArrivalCounter(ctx context.Context, change func(ne
 		return fmt.Appendf(nil, counterFormat, change(next)), nil
 	}, kvstore.Strong, kvstore.TTL(counterTTL))
 	if err == nil {
-		o.counterRenewedAt = run.Now()
+		o.counterRenewedAt = time.Now()
 	}
 	return counter, err
 }

@@ -34,7 +34,7 @@ type overloadMark struct {
 	timeoutMillis int64
 }
 
-func (m overloadMark) isActive() bool { return run.Now().UnixMilli() < m.untilMillis }
+func (m overloadMark) isActive() bool { return time.Now().UnixMilli() < m.untilMillis }
 
 // appliesTo reports whether the queue is too long for a waiter with the given timeout. It allows some slack, because
 // callers with equal timeouts spend different shares of them before they call Acquire.
@@ -73,7 +73,7 @@ func (q *queue) recordEndOfWait() {
 	case q.missedTurnAfter > 0:
 		q.missedTurns++
 		if q.missedTurns >= missedTurnsForOverload {
-			until := run.Now().Add(min(q.missedTurnAfter, maxOverloadDuration))
+			until := time.Now().Add(min(q.missedTurnAfter, maxOverloadDuration))
 			q.overload.merge(overloadMark{until.UnixMilli(), q.missedTurnAfter.Milliseconds()})
 		}
 	}
@@ -102,7 +102,7 @@ func (c *contender) shouldLeaveOverloadedQueue(ctx context.Context) bool {
 		return false
 	}
 	at, ok := c.timeToLeaveOverloadedQueue(ctx)
-	return ok && !run.Now().Before(at)
+	return ok && !time.Now().Before(at)
 }
 
 // leaveQueueAndWaitUntilEmpty leaves the queue and waits until the lock has no waiters, so that the contender can start

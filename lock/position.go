@@ -86,7 +86,7 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 		return
 	}
 	// Thousands of callers may have failed together, so their retries are spread widely.
-	jitter := time.Duration(run.MixBits(uint64(run.Now().UnixNano())) % uint64(maxQueueTTL/2))
+	jitter := time.Duration(run.MixBits(uint64(time.Now().UnixNano())) % uint64(maxQueueTTL/2))
 	if run.Pause(ctx, maxBackoff+jitter) != nil {
 		return
 	}

@@ -26,7 +26,7 @@ type earlierWaiterQueue struct {
 // hasProbablyExpired reports whether the queue's last known expiry time has passed or is very near. A live waiter
 // would have renewed the TTL long before.
 func (p earlierWaiterQueue) hasProbablyExpired() bool {
-	return p.expires.Sub(run.Now()) < minQueueTTL/3
+	return time.Until(p.expires) < minQueueTTL/3
 }
 
 // awaitEarlierWaiters waits until all earlier waiters for the lock are gone, and reports whether to try the lock now.
@@ -142,7 +142,7 @@ func (c *contender) watchEarlierWaiters(ctx context.Context) (drained bool) {
 // likely if dead waiters were evicted from the queue just ahead, because one process can have waiters in several
 // queues. Evicting dead waiters early keeps the lock from sitting idle when their turn comes.
 func (c *contender) suspectsDeadWaiters() bool {
-	waitedLong := run.Since(c.began) > minQueueTTL
+	waitedLong := time.Since(c.began) > minQueueTTL
 	return c.queueAhead.serving && c.queueAhead.rebuilt && !c.queue.rebuilt && waitedLong
 }
 

@@ -90,7 +90,7 @@ func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 		return q.waitersAhead > 0 && !q.needsJoinOrRenewal() && !c.shouldLeaveOverloadedQueue(ctx)
 	}
 	watching := ctx
-	if at, ok := c.timeToLeaveOverloadedQueue(ctx); ok && q.waitersAhead >= protectedWaiters && run.Now().Before(at) {
+	if at, ok := c.timeToLeaveOverloadedQueue(ctx); ok && q.waitersAhead >= protectedWaiters && time.Now().Before(at) {
 		var cancel context.CancelFunc
 		watching, cancel = context.WithDeadline(ctx, at)
 		defer cancel()

@@ -128,7 +128,7 @@ func TestSecondAttempt(t *testing.T) {
 	}))
 	o.GroupDone = func() { full.Store(groups.Add(1) == 2) } // after the first attempt
 	tree := open(t, o)
-	ahead := uint64(systemNow().Add(time.Minute).UnixMilli()) << stampShift
+	ahead := uint64(time.Now().Add(time.Minute).UnixMilli()) << stampShift
 	require.NoError(t, tree.Apply(content{string(key(1)): "later"}.ordered(ahead)))
 	err := tree.Put(key(1), []byte("v"))
 	require.ErrorIs(t, err, ErrUncertain)

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"time"
 
-	work "example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/table"
 )
@@ -97,7 +96,7 @@ func (t *Tree) Sample(ctx context.Context, want Sample) error {
 		return ErrClosed
 	}
 	defer t.releaseVersion(v, 0)
-	s := &sampler{Sample: want, ctx: ctx, tree: t, version: v, began: work.Now()}
+	s := &sampler{Sample: want, ctx: ctx, tree: t, version: v, began: time.Now()}
 	for lo, hi := range want.Ranges {
 		if lost, damaged := v.firstDamagedRange(lo, hi); damaged {
 			return lost.corruptionError()
@@ -231,9 +230,9 @@ func (s *sampler) groupBlocksIntoStrata() (examinedFraction float64, err error) 
 	var byClass [blockClasses]*stratum
 	var blocks []table.BlockInfo
 	listed := 0
-	began := work.Now()
+	began := time.Now()
 	for i := range bitReversedIndexes(len(sections)) {
-		took := work.Since(began)
+		took := time.Since(began)
 		if examinedFraction > 0 && (took > s.MaxTime/3 || (took > s.Time/3 && listed >= minSections)) {
 			return examinedFraction, nil
 		}
@@ -306,7 +305,7 @@ func classifyBlocksBySizeAndSpan(blocks []table.BlockInfo) iter.Seq2[table.Block
 // readStrata samples each stratum (a set of similar blocks). It starts with the smallest strata, so that larger
 // ones can use any budget that is left over.
 func (s *sampler) readStrata(examinedFraction float64) error {
-	s.readingBegan = work.Now()
+	s.readingBegan = time.Now()
 	slices.SortStableFunc(s.strata, func(a, b *stratum) int {
 		return cmp.Compare(a.samplingBudgetWeight(a.blockBytes), b.samplingBudgetWeight(b.blockBytes))
 	})
@@ -332,8 +331,8 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 	// Guarantee each stratum a minimum number of block reads, in proportion to its block count. The largest strata
 	// are sampled last, when the budget may already be used up.
 	minBlocks := minSampleBlocks * float64(x.count) / float64(s.blocks)
-	timeLeft := s.MaxTime - work.Since(s.began)
-	deadline := work.Now().Add(time.Duration(float64(timeLeft) * float64(x.count) / float64(blocksLeft)))
+	timeLeft := s.MaxTime - time.Since(s.began)
+	deadline := time.Now().Add(time.Duration(float64(timeLeft) * float64(x.count) / float64(blocksLeft)))
 	workBefore := s.workDone
 	for i := range bitReversedIndexes(len(x.blocks)) {
 		bytes, err := s.readBlock(x.blocks[i])
@@ -348,7 +347,7 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 		importance := x.samplingBudgetWeight(max(x.blockBytes, math.Sqrt(squaredBytes/float64(read))))
 		share := (2*importance/(importance+laterImportance) + 1/float64(1+len(later))) / 3
 		spent := float64(s.workDone - workBefore)
-		if spent >= share*(spent+s.remainingWorkBudget()) && (float64(read) >= minBlocks || work.Since(deadline) > 0) {
+		if spent >= share*(spent+s.remainingWorkBudget()) && (float64(read) >= minBlocks || time.Since(deadline) > 0) {
 			break
 		}
 	}
@@ -359,7 +358,7 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 // converts the remaining time to work at the average speed so far. If the process stalls, all remaining strata
 // (sets of similar blocks) therefore share the lost time.
 func (s *sampler) remainingWorkBudget() float64 {
-	now := work.Now()
+	now := time.Now()
 	elapsed := now.Sub(s.began)
 	reading := now.Sub(s.readingBegan)
 	done := float64(s.workDone)

@@ -6,12 +6,6 @@ import (
 	"time"
 )
 
-// systemNow is the only place where the tree reads the time.
-func systemNow() time.Time { return time.Now() }
-
-// since returns the monotonic time elapsed since at.
-func since(at time.Time) time.Duration { return time.Since(at) }
-
 // Put can overwrite a record whose timestamp is up to maxOffset in the future. That is effectively no limit, since
 // a standalone tree cannot tell whether its own clock is right.
 const maxOffset = 100 * 365 * 24 * time.Hour

@@ -38,7 +38,7 @@ func candidateCertificates(c *tls.Config, hello *tls.ClientHelloInfo) ([]tls.Cer
 func chooseCertificate(candidates []tls.Certificate, checkPeerSupports func(*tls.Certificate) error, usage x509.ExtKeyUsage) *tls.Certificate {
 	for i := range candidates {
 		leaf := leafCertificate(&candidates[i])
-		if leaf != nil && isValidAt(leaf, now()) && allowsKeyUsage(leaf, usage) && checkPeerSupports(&candidates[i]) == nil {
+		if leaf != nil && isValidAt(leaf, time.Now()) && allowsKeyUsage(leaf, usage) && checkPeerSupports(&candidates[i]) == nil {
 			return &candidates[i]
 		}
 	}
@@ -79,7 +79,7 @@ func verificationTime(c *tls.Config) time.Time {
 	if c.Time != nil {
 		return c.Time()
 	}
-	return now()
+	return time.Now()
 }
 
 // advertisedAddr returns the address that other nodes should dial, which is normally boundAddr. The host name in

@@ -146,8 +146,8 @@ type recentMaxMessageSize struct {
 }
 
 func (pc *peerConn) recordLargeMessageSize(bytes int) {
-	if last := pc.sentLarge.Load(); last == nil || bytes >= last.bytes || now().After(last.expires) {
-		pc.sentLarge.Store(&recentMaxMessageSize{bytes, now().Add(pc.p.m.cfg.Limits.frameTimeout())})
+	if last := pc.sentLarge.Load(); last == nil || bytes >= last.bytes || time.Now().After(last.expires) {
+		pc.sentLarge.Store(&recentMaxMessageSize{bytes, time.Now().Add(pc.p.m.cfg.Limits.frameTimeout())})
 	}
 }
 
@@ -158,7 +158,7 @@ func (pc *peerConn) mayBeBusyWithLargeMessage() bool {
 		return true
 	}
 	sent := pc.sentLarge.Load()
-	return sent != nil && now().Before(sent.expires) && pc.silence.length < time.Duration(sent.bytes)*time.Second/minBytesPerSecond
+	return sent != nil && time.Now().Before(sent.expires) && pc.silence.length < time.Duration(sent.bytes)*time.Second/minBytesPerSecond
 }
 
 // A probeHandler handles a connection that is dialed only to test whether the peer is reachable.

@@ -83,9 +83,9 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		return err
 	}
 	if deadline.IsZero() {
-		deadline = now().Add(maxCallTimeout)
+		deadline = time.Now().Add(maxCallTimeout)
 	}
-	remaining := until(deadline)
+	remaining := time.Until(deadline)
 	if remaining <= 0 {
 		return ErrDeadline
 	}
@@ -308,7 +308,7 @@ func (pc *peerConn) Opened(c Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pc.attempts = p.mu.attempt
-	pc.openedAt = now()
+	pc.openedAt = time.Now()
 	p.mu.attempt = 0
 	if !p.mu.closed {
 		p.mu.err = nil
@@ -359,7 +359,7 @@ func (pc *peerConn) handleLeave() {
 	pc.peerLeaving.Store(true)
 	p.left.Store(true)
 	p.mu.Lock()
-	if now().Sub(pc.openedAt) < maxRedialBackoff {
+	if time.Since(pc.openedAt) < maxRedialBackoff {
 		p.mu.attempt = min(pc.attempts, maxLeaveBackoffSteps)
 	}
 	if !p.mu.closed {

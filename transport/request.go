@@ -130,7 +130,7 @@ func (in *inboundHandler) Receive(c Conn, msg []byte) {
 		r.Responder = Responder{}
 	} else {
 		if in.batchStart.IsZero() {
-			in.batchStart = now()
+			in.batchStart = time.Now()
 		}
 		r.Arrived = in.batchStart
 		r.Deadline = in.batchStart.Add(m.remaining)

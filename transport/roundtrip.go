@@ -47,7 +47,7 @@ func (p *Peer) UsualRoundTrip() time.Duration { return time.Duration(p.trips.med
 // concurrent calls, and should inflate only one sample.
 func (p *Peer) NoteAnswer(requestSentAt time.Time) {
 	t := &p.trips
-	answered := now()
+	answered := time.Now()
 	t.mu.Lock()
 	overlaps := requestSentAt.Before(t.mu.answered)
 	if !overlaps {
@@ -78,7 +78,7 @@ func (p *Peer) NoteRoundTrip(took time.Duration) {
 // Ping measures the round-trip time in the background. It repeats until UsualRoundTrip has enough samples. See
 // MuxConfig.Pings.
 func (p *Peer) Ping() {
-	sent := now()
+	sent := time.Now()
 	_ = p.Call(opPing, sent.Add(pingTimeout), nil, nil, pingCompletion{p, sent}, 0)
 }
 

@@ -35,7 +35,7 @@ func (q *eventScheduler) schedule(at time.Time, run func()) {
 
 // resetTimerLocked sets the timer for the earliest event.
 func (q *eventScheduler) resetTimerLocked() {
-	d := q.due[0].at.Sub(now())
+	d := time.Until(q.due[0].at)
 	if q.timer == nil {
 		q.timer = time.AfterFunc(d, q.run)
 	} else {
@@ -51,7 +51,7 @@ func (q *eventScheduler) run() {
 		return
 	}
 	q.running = true
-	for len(q.due) > 0 && !q.due[0].at.After(now()) {
+	for len(q.due) > 0 && !q.due[0].at.After(time.Now()) {
 		d := heap.Pop(&q.due).(scheduledEvent)
 		q.mu.Unlock()
 		d.run()

@@ -300,7 +300,7 @@ const lingerTime = 500 * time.Millisecond
 // with unread input resets it, which could destroy the data that was sent last.
 func lingerBeforeClose(nc net.Conn) {
 	half, ok := nc.(interface{ CloseWrite() error })
-	if !ok || half.CloseWrite() != nil || nc.SetReadDeadline(now().Add(lingerTime)) != nil {
+	if !ok || half.CloseWrite() != nil || nc.SetReadDeadline(time.Now().Add(lingerTime)) != nil {
 		return
 	}
 	_, _ = io.Copy(io.Discard, io.LimitReader(nc, 64<<10))

@@ -3,8 +3,6 @@ package typed
 import (
 	"sync/atomic"
 	"time"
-
-	"example.com/kvstore/internal/base/run"
 )
 
 // minSuspension is the shortest suspension of the machine that a clock detects. A smaller difference between the
@@ -33,7 +31,7 @@ type machineSleepHistory struct {
 
 func newClock(began time.Time) *clock {
 	c := &clock{read: func() (monotonic, wall time.Duration) {
-		now := run.Now()
+		now := time.Now()
 		return now.Sub(began), time.Duration(now.UnixNano() - began.UnixNano())
 	}}
 	c.state.Store(&machineSleepHistory{})

@@ -149,7 +149,7 @@ func (c recoveringCodec[T]) Decode(b []byte) (value T, err error) {
 }
 
 func newMirror[T any]() *Mirror[T] {
-	m := &Mirror[T]{began: run.Now(), loaded: make(chan struct{}), ended: make(chan struct{})}
+	m := &Mirror[T]{began: time.Now(), loaded: make(chan struct{}), ended: make(chan struct{})}
 	m.clock = newClock(m.began)
 	m.clockUpperBound.Store(int64(expiryLookahead))
 	m.entries.Store(newMirrorTable[T]())
@@ -337,7 +337,7 @@ func (m *Mirror[T]) storeEntry(e *Event[T], decodeErr error) {
 	next := &entry[T]{value: e.Value, expires: never}
 	if !e.Expires.IsZero() {
 		now := m.clock.now()
-		next.expires = now + min(e.Expires.Sub(run.Now()), never-now)
+		next.expires = now + min(time.Until(e.Expires), never-now)
 	}
 	delete(m.mu.bad, name)
 	if decodeErr != nil {

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"example.com/kvstore/internal/base/run"
 )
 
 const (
@@ -71,7 +69,7 @@ func (a *auditLog) logNewGrants(grants []Grant) {
 
 func (a *auditLog) logRefusal(from Origin, name, operation string, why error) {
 	a.refusals.Add(1)
-	omitted, ok := a.allowLoggingRefusal(run.Now())
+	omitted, ok := a.allowLoggingRefusal(time.Now())
 	if !ok {
 		a.omitted.Add(1)
 		return

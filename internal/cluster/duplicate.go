@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"
@@ -58,7 +57,7 @@ func (c *Cluster) isAliveButDisconnected(n *Node) bool {
 	}
 	g := c.GossipStates()[n.ID]
 	connected := time.Unix(0, n.Health.connectedAt.Load())
-	return g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter && g.Seen.Sub(connected) > gossipLagIntervals*c.cfg.GossipInterval
+	return g.Addr == n.Addr && time.Since(g.Seen) < c.cfg.SuspectAfter && g.Seen.Sub(connected) > gossipLagIntervals*c.cfg.GossipInterval
 }
 
 // refreshMemberHealth records which members are currently connected. It also forgets slow reads that happened long
@@ -84,7 +83,7 @@ type duplicateNodeError struct {
 // recordRejectionAsDuplicate records that a member rejected this node as a duplicate of the process at addr. This
 // node stops serving if the voters that still answer it are no longer a majority.
 func (m *membership) recordRejectionAsDuplicate(from *Node, addr string) {
-	r := &duplicateNodeError{addr, run.Now(), run.Now()}
+	r := &duplicateNodeError{addr, time.Now(), time.Now()}
 	if old := m.recentDuplicateNodeError(); old != nil {
 		r.since = old.since
 	}
@@ -102,7 +101,7 @@ func (m *membership) recordRejectionAsDuplicate(from *Node, addr string) {
 // recentDuplicateNodeError returns an error if a member has rejected this node in the last 2.5 gossip intervals
 // because another process uses its ID.
 func (m *membership) recentDuplicateNodeError() *duplicateNodeError {
-	if r := m.duplicate.Load(); r != nil && run.Since(r.last) < 5*m.cluster.cfg.GossipInterval/2 {
+	if r := m.duplicate.Load(); r != nil && time.Since(r.last) < 5*m.cluster.cfg.GossipInterval/2 {
 		return r
 	}
 	return nil

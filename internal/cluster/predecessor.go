@@ -44,7 +44,7 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 		defer dialer.Close()
 		mux = dialer
 	}
-	deadline := run.Now().Add(timeout)
+	deadline := time.Now().Add(timeout)
 	var calls []*pingCall
 	for _, m := range epoch.Members {
 		if m.Addr == "" || (c.mux != nil && m.Addr == c.mux.Addr()) {
@@ -97,7 +97,7 @@ func (c *Cluster) findNodeWithTLSMismatch(ctx context.Context, hungUp []LiveMemb
 		return nil, err
 	}
 	defer dialer.Close()
-	deadline := run.Now().Add(timeout)
+	deadline := time.Now().Add(timeout)
 	var calls []*pingCall
 	for _, sign := range hungUp {
 		calls = append(calls, startPing(dialer.Peer(sign.Addr), deadline))

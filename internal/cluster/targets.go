@@ -101,7 +101,7 @@ func (v *View) Targets(dst []Target, partition int) []Target {
 			t.SlightlySlow = !hasStalled && h.latency.Load() < int64(HedgeAfter/5)
 		}
 		if worst.Latency {
-			t.Slow = run.MixBits(uint64(run.Now().UnixNano())+t.UID)%2 == 0
+			t.Slow = run.MixBits(uint64(time.Now().UnixNano())+t.UID)%2 == 0
 		}
 		for j := i; j > 0 && dst[j].isPreferredTo(&dst[j-1]); j-- {
 			dst[j], dst[j-1] = dst[j-1], dst[j]

@@ -89,7 +89,7 @@ type deadlineWatchdog struct {
 // because a write may wait again to be throttled.
 func (c *Coordinator) runWatchdog() (callsRemain bool) {
 	s := &c.watchdog
-	now := run.Now()
+	now := time.Now()
 	s.writes = c.writes.AppendInUse(s.writes[:0])
 	for _, w := range s.writes {
 		w.mu.Lock()

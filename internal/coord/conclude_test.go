@@ -78,13 +78,13 @@ func openBatch(decisions ...func() error) *strongCallQueue {
 	coordinator, q := new(Coordinator), queueOf(len(decisions))
 	for i, c := range q.calls {
 		c.coord, c.turn = coordinator, run.NewSignal()
-		c.ctx, c.deadline = context.Background(), run.Now().Add(time.Hour)
+		c.ctx, c.deadline = context.Background(), time.Now().Add(time.Hour)
 		c.decide = func(*paxos.PrepareResult, time.Time) (strongCallIntent, error) {
 			return strongCallIntent{}, decisions[i]()
 		}
 	}
 	// The batch never becomes too old for further calls.
-	q.batch = &paxosBatch{calls: slices.Clone(q.calls), began: run.Now().Add(time.Hour)}
+	q.batch = &paxosBatch{calls: slices.Clone(q.calls), began: time.Now().Add(time.Hour)}
 	q.batch.view, q.active = new(cluster.View), q.calls[0]
 	return q
 }

@@ -176,7 +176,7 @@ func downReplicas(targets []cluster.Target) []ReplicaError {
 func QuorumFailureCause(ctx context.Context, v replica.Verdict) error {
 	// Requests expire together with the context, and either timer may fire first.
 	deadline, hasDeadline := ctx.Deadline()
-	isLate := hasDeadline && !run.Now().Before(deadline)
+	isLate := hasDeadline && !time.Now().Before(deadline)
 	switch {
 	case v == replica.Impossible && !isLate:
 		return errs.Partial

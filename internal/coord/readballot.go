@@ -52,12 +52,12 @@ func (c *Coordinator) finishReadWithPaxos(
 // runPaxosRead runs the call that newCall creates and returns the chosen record. It retries transient errors, so
 // that a read which has reached a majority does not fail needlessly.
 func runPaxosRead(newCall func() *strongCall) (GetResult, error) {
-	for began := run.Now(); ; {
+	for began := time.Now(); ; {
 		call := newCall()
 		// Reads do not carry their place. Those of a watch or a batch free more than they hold, which only loosens the limit.
 		call.place = call.coord.life.CallLimit
 		out, err := call.run()
-		waits := isTransientBallotError(call, err) && run.Since(began) < ballotRetryTimeout
+		waits := isTransientBallotError(call, err) && time.Since(began) < ballotRetryTimeout
 		if !waits || !hasTimeLeft(call.ctx, call.deadline) {
 			return copySiblingsAsGetResult(out.chosen, out.horizon), err
 		}

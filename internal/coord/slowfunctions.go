@@ -5,8 +5,6 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
-
-	"example.com/kvstore/internal/base/run"
 )
 
 // If a key's Update functions take reorderAbove or longer, the key's queued calls are served by their chance of
@@ -112,7 +110,7 @@ func (q *strongCallQueue) reorderSlowUpdatesLocked() {
 	}
 	q.hasRejoined = false
 	const hasResult, hasTime, lacksTime = 0, 1, 2
-	needed := run.Now().Add(2 * (q.lastPrepare + took))
+	needed := time.Now().Add(2 * (q.lastPrepare + took))
 	rank := func(c *strongCall) int {
 		switch {
 		case c.hasSlowResult():

@@ -3,8 +3,6 @@ package coord
 import (
 	"fmt"
 	"time"
-
-	"example.com/kvstore/internal/base/run"
 )
 
 // An UpdateFuncTimer measures an Update's function, to tell whether it or the cluster caused a timeout.
@@ -15,11 +13,11 @@ type UpdateFuncTimer struct {
 }
 
 // StartUpdateFuncTimer returns a timer for an Update that begins now.
-func StartUpdateFuncTimer() UpdateFuncTimer { return UpdateFuncTimer{began: run.Now()} }
+func StartUpdateFuncTimer() UpdateFuncTimer { return UpdateFuncTimer{began: time.Now()} }
 
 // RecordUpdateFuncRun records that the Update function ran from start until now.
 func (s *UpdateFuncTimer) RecordUpdateFuncRun(start time.Time) {
-	s.ran += run.Since(start)
+	s.ran += time.Since(start)
 	s.runs++
 }
 

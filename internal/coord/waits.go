@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/monitor/activity"
 	"example.com/kvstore/replica"
@@ -59,7 +58,7 @@ func wereAllOwnersLate(targets []cluster.Target, answers []OwnerReplyOutcome, wa
 
 // recordLateOwners records the targets that have delayed a request which began at start.
 func (c *Coordinator) recordLateOwners(key string, level Level, targets []cluster.Target, answers []OwnerReplyOutcome, start time.Time) {
-	waited := run.Since(start)
+	waited := time.Since(start)
 	if wereAllOwnersLate(targets, answers, waited) {
 		c.owner.Waits.Record(key, activity.AllOwners, start)
 		return
@@ -74,7 +73,7 @@ func (c *Coordinator) recordLateOwners(key string, level Level, targets []cluste
 // recordLateOwnersLocked records what has delayed the read or the Paxos prepare.
 func (c *readCall) recordLateOwnersLocked(key string) {
 	waits := &c.coord.owner.Waits
-	waited := run.Since(c.start)
+	waited := time.Since(c.start)
 	// This node's own Paxos promise needs no network. If that promise was late and the disk was not slow, it must
 	// have waited for other calls on the key. Record that as the cause, instead of a slow owner.
 	for i := range c.asked {
@@ -105,13 +104,13 @@ func (c *readCall) recordLateOwnersLocked(key string) {
 // hasWaitedForDisk reports whether this node's disk is slow to read, or was slow to make a promise durable.
 func (c *readCall) hasWaitedForDisk(key string) bool {
 	isDisk := func(d activity.Delay) bool { return d.Cause == activity.LocalDisk }
-	return !c.coord.store.IsDiskResponsive(run.Now()) || slices.ContainsFunc(c.coord.owner.Waits.DelaysSince(key, c.start), isDisk)
+	return !c.coord.store.IsDiskResponsive(time.Now()) || slices.ContainsFunc(c.coord.owner.Waits.DelaysSince(key, c.start), isDisk)
 }
 
 // recordLateOwners records the owners that have delayed the batch, for the report of slow calls. It considers only
 // the first key that did not reach its quorum promptly.
 func (b *multiKeyWrite) recordLateOwners() {
-	waited := run.Since(b.start)
+	waited := time.Since(b.start)
 	for n := 0; n < len(b.keys) && waited >= activity.MinWait; n++ {
 		k := &b.keys[n]
 		var prompt uint64

@@ -17,7 +17,7 @@ import (
 func TestOnlyAMemberThatDoesNoWorkIsStalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &erasureCoordinator{eraser: &Eraser{life: &run.Lifecycle{}}}
-		j := &localErasureJob{eraser: c.eraser, expires: run.Now().Add(24 * time.Hour)}
+		j := &localErasureJob{eraser: c.eraser, expires: time.Now().Add(24 * time.Hour)}
 		var member memberProgress
 		pollForAnHour := func(step func()) (err error) {
 			for i := 0; i < 60 && err == nil; i++ {

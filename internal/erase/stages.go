@@ -55,7 +55,7 @@ func (j *localErasureJob) issueTimestamp(lowerBound uint64) (uint64, error) {
 	if err := e.cluster.CheckCanIssueTimestamps(); err != nil {
 		return 0, err
 	}
-	return e.store.Clock.IssueTimestamp(j.ctx, lowerBound, run.Now().Add(e.life.MaxRequest))
+	return e.store.Clock.IssueTimestamp(j.ctx, lowerBound, time.Now().Add(e.life.MaxRequest))
 }
 
 func (j *localErasureJob) proposeCutoffTimestamp(uint64) error {

@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 )
 
@@ -149,7 +148,7 @@ func (t *absenceTracker) noteReturnsLocked(s contactSample) {
 
 // sampleContact returns this node's current contact with the other owners. v may be nil.
 func (in *Inspector) sampleContact(v *cluster.View) contactSample {
-	s := contactSample{at: run.Now()}
+	s := contactSample{at: time.Now()}
 	if v == nil || v.Self < 0 || !in.cluster.IsReadableFromOwnDataCentre() {
 		s.isStarting = true
 		return s
@@ -170,7 +169,7 @@ func (in *Inspector) sampleContact(v *cluster.View) contactSample {
 // sleepAndTrackAbsence waits for the next status check, and then records whether this node was paused or is cut off. It
 // returns false if the node has stopped.
 func (in *Inspector) sleepAndTrackAbsence(d time.Duration) bool {
-	due := run.Now().Add(d)
+	due := time.Now().Add(d)
 	if !in.life.SleepUnlessStopped(d) {
 		return false
 	}

@@ -45,7 +45,7 @@ func (in *Inspector) WatchCertificates(config *tls.Config, host string) {
 // checkCertificates updates the problem with this node's certificates, and returns the time until the next check.
 func (in *Inspector) checkCertificates(config *tls.Config, host string) time.Duration {
 	identity := in.loadTLSIdentityUnlessStopped(config, host)
-	now := run.Now()
+	now := time.Now()
 	if config.Time != nil {
 		now = config.Time()
 	}
@@ -76,7 +76,7 @@ func (in *Inspector) loadTLSIdentityUnlessStopped(config *tls.Config, host strin
 	go func() { loaded <- loadTLSIdentity(ctx, config, host) }()
 	identity, err := run.Wait(in.life.Context(), run.Forever, loaded)
 	if err != nil {
-		_, _ = run.Wait(context.Background(), run.Now().Add(callbackStopTimeout), loaded)
+		_, _ = run.Wait(context.Background(), time.Now().Add(callbackStopTimeout), loaded)
 		return new(tlsIdentity)
 	}
 	return identity

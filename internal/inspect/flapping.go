@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/monitor/condition"
 )
 
@@ -158,7 +157,7 @@ func (l faultLog) problems(now time.Time, observerID string) (all []condition.Co
 func (in *Inspector) FlappingProblems() []condition.Condition {
 	in.history.mu.Lock()
 	defer in.history.mu.Unlock()
-	all := in.history.mu.faults.problems(run.Now(), in.store.Self.ID)
+	all := in.history.mu.faults.problems(time.Now(), in.store.Self.ID)
 	return slices.DeleteFunc(all, func(c condition.Condition) bool { return in.wasRemoved(c.Member) })
 }
 

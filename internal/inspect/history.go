@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/monitor/condition"
 	"example.com/kvstore/replica"
@@ -153,9 +152,9 @@ func (h *history) observeMembers(now time.Time, v *cluster.View, selfID string, 
 // observeMembers adds the current state of the other members to the history.
 func (in *Inspector) observeMembers(v *cluster.View, gossipInterval time.Duration) {
 	states := in.cluster.GossipStates()
-	in.history.observeMembers(run.Now(), v, in.store.Self.ID, func(id string) int {
+	in.history.observeMembers(time.Now(), v, in.store.Self.ID, func(id string) int {
 		if g, isKnown := states[id]; isKnown {
-			return int(run.Since(g.Seen) / max(gossipInterval, time.Second))
+			return int(time.Since(g.Seen) / max(gossipInterval, time.Second))
 		}
 		return 0
 	})
@@ -204,10 +203,10 @@ func (in *Inspector) AnnounceClose() (awaitReplies func()) {
 	if v == nil || v.Self < 0 {
 		return func() {}
 	}
-	sent := run.Now()
+	sent := time.Now()
 	wait := in.cluster.AskAll(v, replica.OpService, []byte(closingServicePrefix+in.store.Self.ID), nil, sent.Add(serviceTimeout))
 	return func() {
-		ctx, cancel := context.WithTimeout(in.life.Context(), closingNoticeTimeout-run.Since(sent))
+		ctx, cancel := context.WithTimeout(in.life.Context(), closingNoticeTimeout-time.Since(sent))
 		defer cancel()
 		wait(ctx)
 	}
@@ -223,19 +222,19 @@ func (in *Inspector) noteClosing(v *cluster.View, memberID string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	// Observe the member first, so that the notice is not taken for that of an earlier process.
-	m := h.observeMemberLocked(run.Now(), v, i, in.store.Self.ID, false)
+	m := h.observeMemberLocked(time.Now(), v, i, in.store.Self.ID, false)
 	m.stopsAsPlanned = true
 }
 
 // HasRestartedWithin reports whether this node has seen the member's process for less than d.
 func (in *Inspector) HasRestartedWithin(n *cluster.Node, d time.Duration) bool {
 	if n.Local() {
-		return run.Since(in.started) < d
+		return time.Since(in.started) < d
 	}
 	m := in.history.member(n.ID)
 	boot := n.Peer.Remote().Boot
-	return (boot != 0 && boot != m.boot) || run.Since(m.bootSeen) < d
+	return (boot != 0 && boot != m.boot) || time.Since(m.bootSeen) < d
 }
 
 // Uptime returns how long this node has been running.
-func (in *Inspector) Uptime() time.Duration { return run.Since(in.started) }
+func (in *Inspector) Uptime() time.Duration { return time.Since(in.started) }

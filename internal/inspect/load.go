@@ -51,7 +51,7 @@ func (in *Inspector) encodeLoadCounters(*cluster.View, []byte) []byte {
 	engine := in.store.Engine().Metrics()
 	network := in.cluster.Metrics()
 	p := replica.LoadReply{Reply: in.store.ReplyHeader(replica.OK), Usage: replica.Usage{
-		Start: in.started.UnixNano(), Uptime: run.Since(in.started),
+		Start: in.started.UnixNano(), Uptime: time.Since(in.started),
 		Calls: int64(in.gauges.Calls()), Bytes: int64(engine.LogBytes + network.BytesIn + network.BytesOut),
 		Delay: in.store.Throttle.RecentWALLatency(), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: -1,
 	}}
@@ -99,7 +99,7 @@ func (in *Inspector) pollLoadCounters(ctx context.Context, v *cluster.View) []cl
 	if !in.life.Workers.TryGo(func() { own <- cluster.Answer{Body: in.encodeLoadCounters(v, nil)} }) {
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}
-	return in.cluster.AskAll(v, replica.OpLoad, []byte{'*'}, own, run.Now().Add(loadTimeout))(ctx)
+	return in.cluster.AskAll(v, replica.OpLoad, []byte{'*'}, own, time.Now().Add(loadTimeout))(ctx)
 }
 
 func loadBetweenSamples(before, after cluster.Answer) MemberLoad {

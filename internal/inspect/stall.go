@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/monitor/condition"
 	"example.com/kvstore/lsm"
@@ -34,7 +33,7 @@ const stalledServicePrefix = "kvstore/stalled/"
 // announceStall tells the other members if this node's disk hangs.
 func (in *Inspector) announceStall(v *cluster.View) {
 	if in.stallReports() != nil {
-		in.cluster.AskAll(v, replica.OpService, []byte(stalledServicePrefix+in.store.Self.ID), nil, run.Now().Add(serviceTimeout))
+		in.cluster.AskAll(v, replica.OpService, []byte(stalledServicePrefix+in.store.Self.ID), nil, time.Now().Add(serviceTimeout))
 	}
 }
 
@@ -44,7 +43,7 @@ func (in *Inspector) IsDiskStalled(memberID string) bool {
 		return in.stallReports() != nil
 	}
 	at, ok := in.stallHeardAt.Load(memberID)
-	return ok && run.Since(at.(time.Time)) < 3*statusCheckInterval
+	return ok && time.Since(at.(time.Time)) < 3*statusCheckInterval
 }
 
 // explainSilence marks a member that has not replied as stalled, if it has said so at one of its last checks.

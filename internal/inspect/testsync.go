@@ -65,7 +65,7 @@ func (in *Inspector) TestSync() error {
 }
 
 func (s *syncTracker) newTestLocked() *testSync {
-	return &testSync{began: run.Now(), followsSlowTest: s.wasSlow, done: make(chan struct{})}
+	return &testSync{began: time.Now(), followsSlowTest: s.wasSlow, done: make(chan struct{})}
 }
 
 func (in *Inspector) runTestSync(t *testSync) {
@@ -75,7 +75,7 @@ func (in *Inspector) runTestSync(t *testSync) {
 	t.err = in.store.Keys.Remove(testSyncKey)
 	syncs := in.store.Engine().Metrics().Syncs
 	// On a busy disk, the test also waits for the sync that was in progress.
-	perSync := run.Since(t.began) / time.Duration(max(syncs-syncsBefore, 1))
+	perSync := time.Since(t.began) / time.Duration(max(syncs-syncsBefore, 1))
 	// A cluster that runs on slow disks by choice has a MaxRequest to match.
 	isQuick := perSync <= max(testSyncWait, in.life.MaxRequest/syncsPerUpdate)
 	isSuspect := t.followsSlowTest || perSync > usualLimit
@@ -83,7 +83,7 @@ func (in *Inspector) runTestSync(t *testSync) {
 	defer in.syncs.Unlock()
 	in.syncs.running = nil
 	in.syncs.syncs = syncs
-	in.syncs.syncedAt = run.Now()
+	in.syncs.syncedAt = time.Now()
 	in.syncs.wasSlow = (isSuspect && !isQuick) || perSync > in.WALStallThreshold()
 }
 
@@ -94,7 +94,7 @@ func (in *Inspector) observeSyncs() {
 	defer in.syncs.Unlock()
 	if syncs > in.syncs.syncs {
 		in.syncs.syncs = syncs
-		in.syncs.syncedAt = run.Now()
+		in.syncs.syncedAt = time.Now()
 	}
 }
 
@@ -105,7 +105,7 @@ func (in *Inspector) testSyncDelay() time.Duration {
 	if in.syncs.running == nil {
 		return 0
 	}
-	return min(run.Since(in.syncs.running.began), run.Since(in.syncs.syncedAt))
+	return min(time.Since(in.syncs.running.began), time.Since(in.syncs.syncedAt))
 }
 
 // StartTestSyncIfIdle tests the disk in the background, unless it has synced recently.
@@ -117,7 +117,7 @@ func (in *Inspector) testSyncIfIdle() *testSync {
 	s := &in.syncs
 	s.Lock()
 	defer s.Unlock()
-	if s.running == nil && (s.wasSlow || run.Since(s.syncedAt) >= syncTrustTime) {
+	if s.running == nil && (s.wasSlow || time.Since(s.syncedAt) >= syncTrustTime) {
 		t := s.newTestLocked()
 		if in.life.Workers.TryGo(func() { in.runTestSync(t) }) {
 			s.running = t
@@ -139,7 +139,7 @@ func (in *Inspector) isTestSyncOverdue(ctx context.Context) (isOverdue, isKnown 
 	if t.followsSlowTest {
 		return true, true
 	}
-	if ctx.Err() != nil && run.Since(t.began) < testSyncWait {
+	if ctx.Err() != nil && time.Since(t.began) < testSyncWait {
 		return false, false
 	}
 	return in.testSyncDelay() > in.store.Keys.SyncTime.EstimateDuration(testSyncSlack), true

@@ -46,7 +46,7 @@ func (in *Inspector) MeasureKeyUsage(ctx context.Context, reader activity.Allowe
 			return s.part, run.TranslateContextErr(ctx)
 		}
 		// Partitions have moved during the count, so repeat it with their new owners.
-		deadline := run.Now().Add(s.fitTimeoutToDeadline(reportTimeout))
+		deadline := time.Now().Add(s.fitTimeoutToDeadline(reportTimeout))
 		if err := in.cluster.AwaitEpoch(ctx, s.view.Number+1, deadline); err != nil {
 			return s.part, run.TranslateContextErr(ctx)
 		}
@@ -158,7 +158,7 @@ func (s *usageCollector) estimateBySampling(q usage.Query) {
 // one member reads at a time, which limits the load on the cluster.
 func (s *usageCollector) countExactly(q usage.Query) {
 	r := s.view.Ring
-	until := run.Now().Add(min(usageTime, s.fitTimeoutToDeadline(usageTimeout)/2))
+	until := time.Now().Add(min(usageTime, s.fitTimeoutToDeadline(usageTimeout)/2))
 	for s.ctx.Err() == nil {
 		first := r.Partition(q.From)
 		i := s.chooseOwnerToCountKeys(first, int(s.view.Self))
@@ -179,7 +179,7 @@ func (s *usageCollector) countExactly(q usage.Query) {
 			q.From = part.Next
 		}
 		s.part.Next = q.From
-		if q.From == 0 || run.Since(until) > 0 || s.tally.IsResultPageFull() {
+		if q.From == 0 || time.Since(until) > 0 || s.tally.IsResultPageFull() {
 			return
 		}
 	}

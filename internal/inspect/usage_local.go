@@ -52,7 +52,7 @@ func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (pa
 	}
 	defer in.usageReaders.Unlock()
 	// Shorten the scan if the request has waited long for its turn, so that the reply still meets the deadline.
-	q.Time = min(q.Time, deadline.Sub(run.Now())/2)
+	q.Time = min(q.Time, time.Until(deadline)/2)
 	r := localKeyCounter{q, in.store.Engine(), in.store.Place().Ring, in.cluster.NowForExpiry()}
 	var moveChecks []func() error
 	for _, p := range q.Partitions {
@@ -97,7 +97,7 @@ func (r *localKeyCounter) estimateBySampling(ctx context.Context, deadline time.
 	err = r.engine.Sample(ctx, lsm.Sample{
 		Ranges:  r.tokenRanges,
 		Time:    r.Time,
-		MaxTime: deadline.Sub(run.Now()) * 2 / 3,
+		MaxTime: time.Until(deadline) * 2 / 3,
 		Visit: func(rec *lsm.Record, weight int64) {
 			r.addIfLive(stratum, rec, weight)
 			part.Sampled = part.Sampled || weight > 1
@@ -112,7 +112,7 @@ func (r *localKeyCounter) estimateBySampling(ctx context.Context, deadline time.
 		return part, err
 	}
 	if part.Sampled {
-		until := run.Now().Add(r.Time / 3)
+		until := time.Now().Add(r.Time / 3)
 		total.RefineKeyGroupSizeEstimates(func(g usage.KeyGroupSize) report.Size { return r.refineGroupSize(g, until) })
 	}
 	part.Counts = total.Counts()
@@ -123,7 +123,7 @@ func (r *localKeyCounter) estimateBySampling(ctx context.Context, deadline time.
 // overstates small groups: if one record in 1,000 is sampled, a group of three keys that is hit appears to have
 // 1,000. If time has run out or the read fails, the sampled size is returned unchanged.
 func (r *localKeyCounter) refineGroupSize(g usage.KeyGroupSize, until time.Time) report.Size {
-	if run.Since(until) > 0 {
+	if time.Since(until) > 0 {
 		return g.Size
 	}
 	tally := usage.NewTally(usage.Query{Prefix: g.Group})
@@ -156,7 +156,7 @@ func (r *localKeyCounter) refineGroupSize(g usage.KeyGroupSize, until time.Time)
 // The request's partitions must be adjacent.
 func (r *localKeyCounter) countExactly(ctx context.Context) (part usage.QueryResult, err error) {
 	tally := usage.NewTally(r.Usage)
-	until := run.Now().Add(r.Time)
+	until := time.Now().Add(r.Time)
 	_, end := r.ring.Range(r.Partitions[len(r.Partitions)-1])
 	part.Next = end + 1 // This wraps to 0 after the last partition.
 	previous := r.Usage.From
@@ -173,7 +173,7 @@ func (r *localKeyCounter) countExactly(ctx context.Context) (part usage.QueryRes
 			//
 			// Allow extra time to finish a key group. Stopping inside it would reveal the token bits that its keys
 			// share.
-			overdue := run.Since(until)
+			overdue := time.Since(until)
 			inGroup := rec.Token>>32 == previous>>32
 			if inGroup {
 				overdue -= r.Time / 4

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/load/pace"
 	"example.com/kvstore/internal/store"
@@ -27,7 +26,7 @@ func (r *Repair) serveRecordBatch(q cluster.Request) {
 // storeBatch stores the request's batch and then calls done. If it returns false, it has rejected or rescheduled
 // the request, and does not call done.
 func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(replica.BatchReply)) (accepted bool) {
-	began := run.Now()
+	began := time.Now()
 	w := &store.WriteBatch{Records: b.Records, Epoch: b.Epoch}
 	job := pace.CatchUp
 	if b.Exchanged {
@@ -88,7 +87,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		// that pause.
 		r.sessions.findAndKeepAlive(b.Session, p.Credit.After, q.Deadline)
 	} else {
-		p.Credit = r.store.Throttle.GrantSenderCredit(job, len(q.Body), run.Since(began))
+		p.Credit = r.store.Throttle.GrantSenderCredit(job, len(q.Body), time.Since(began))
 		// The credit tells the sender to pause. Set the time of the last hint to the end of that pause, so that the
 		// silence is not mistaken for the end of hinted handoff.
 		r.lastHint.Store(began.Add(p.Credit.After).UnixNano())
@@ -121,7 +120,7 @@ func (r *Repair) storeAndRelayHints(q cluster.Request) {
 	if !taken {
 		return
 	}
-	deadline := run.Now().Add(min(relayTimeout, q.Deadline.Sub(run.Now())/2))
+	deadline := time.Now().Add(min(relayTimeout, time.Until(q.Deadline)/2))
 	for i, s := range b.Shares {
 		r.relayHintsToOwner(v.LivePeer(s.To), s.Of(&b.Batch), deadline, func(p replica.BatchReply) { note(1+i, p) })
 	}

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 )
 
@@ -37,7 +36,7 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 		*x = missedDeletesFetchProgress{}
 		return
 	}
-	began := run.Now()
+	began := time.Now()
 	if began.Before(x.notBefore) {
 		return
 	}
@@ -46,22 +45,22 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 		unequal, _ := r.findMismatchedPartitions(v, peer.uid, shared, r.newestTimestampToCompare()-r.store.Checksums.TimeBucketWidth(), peer.harmlessDifferences)
 		*x = missedDeletesFetchProgress{antiEntropyPass: antiEntropyPass{remaining: ExchangeChunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
-	for x.canContinueNow() && run.Since(began) < catchUpInterval {
+	for x.canContinueNow() && time.Since(began) < catchUpInterval {
 		r.exchangeNextChunk(&x.antiEntropyPass, peer.uid)
 	}
-	x.took += run.Since(began)
+	x.took += time.Since(began)
 	if x.isDone() {
-		x.notBefore = run.Now().Add(minDeleteFetchInterval + deleteFetchPauseFactor*x.took)
+		x.notBefore = time.Now().Add(minDeleteFetchInterval + deleteFetchPauseFactor*x.took)
 	}
 }
 
 // tokensWithLocalRecords returns the tokens for which this node has a record. A delete for any other token would
 // free no space. If time runs out, it lowers x.Hi so that the exchange covers only the tokens checked so far.
 func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (present []uint64, err error) {
-	timer := throttlePauseTimer{resumedAt: run.Now()}
+	timer := throttlePauseTimer{resumedAt: time.Now()}
 	until := x.deadlineForOneMessage()
 	for i, token := range tokens {
-		if i > 0 && !run.Now().Before(until) {
+		if i > 0 && !time.Now().Before(until) {
 			x.Hi = tokens[i-1]
 			break
 		}

@@ -98,13 +98,13 @@ func (r *Repair) Start() {
 // TimeSinceFallingBehind returns how long this node has been behind the other owners, because it has lost data or is
 // known to have missed writes.
 func (r *Repair) TimeSinceFallingBehind() time.Duration {
-	now := run.Now()
+	now := time.Now()
 	return max(r.recovering.Age(now), r.requests.pendingAge.Age(now))
 }
 
 // TimeWithoutProgress returns how long this node has been behind the other owners without getting any further.
 func (r *Repair) TimeWithoutProgress() time.Duration {
-	now := run.Now()
+	now := time.Now()
 	recovery := min(r.recovering.Age(now), r.recoveryProgress.age(now))
 	requests := min(r.requests.pendingAge.Age(now), r.requestProgress.age(now))
 	return max(recovery, requests)
@@ -113,7 +113,7 @@ func (r *Repair) TimeWithoutProgress() time.Duration {
 // A progressTime holds the time at which a job last advanced. It is safe for concurrent use.
 type progressTime struct{ last atomic.Pointer[time.Time] }
 
-func (p *progressTime) record() { p.last.Store(new(run.Now())) }
+func (p *progressTime) record() { p.last.Store(new(time.Now())) }
 
 // age returns the time since the job last advanced, which is unlimited if it never has.
 func (p *progressTime) age(now time.Time) time.Duration {
@@ -128,7 +128,7 @@ func (p *progressTime) age(now time.Time) time.Duration {
 func (r *Repair) newRandomID() uint64 { return run.MixBits(r.store.Self.Actor + r.idCounter.Add(1)) }
 
 // requestDeadline returns the deadline for a request that is sent now.
-func (r *Repair) requestDeadline() time.Time { return run.Now().Add(r.life.MaxRequest) }
+func (r *Repair) requestDeadline() time.Time { return time.Now().Add(r.life.MaxRequest) }
 
 // otherOwners returns a copy of owners without this node.
 func (r *Repair) otherOwners(owners []uint64) []uint64 {

@@ -43,10 +43,10 @@ type fullComparison struct {
 func (r *Repair) verifyLoop() {
 	all := map[uint64]*fullComparison{}
 	draw := r.store.Self.Rand(run.MixBits(r.store.Self.Actor))
-	next := run.Now().Add(verifyPoll)
+	next := time.Now().Add(verifyPoll)
 	var lastEpoch uint64
-	for r.life.SleepUnlessStopped(max(next.Sub(run.Now()), 0) + r.store.Self.TimerJitter()) {
-		next = run.Now().Add(verifyPoll)
+	for r.life.SleepUnlessStopped(max(time.Until(next), 0) + r.store.Self.TimerJitter()) {
+		next = time.Now().Add(verifyPoll)
 		v := r.cluster.View()
 		if v == nil || r.store.Loading.PendingPartitions() != nil {
 			continue
@@ -59,13 +59,13 @@ func (r *Repair) verifyLoop() {
 		for _, uid := range slices.DeleteFunc(r.antiEntropyPeers(v), func(uid uint64) bool { return uid < r.store.Self.UID }) {
 			x := all[uid]
 			if x == nil {
-				x = &fullComparison{peerUID: uid, due: run.Now().Add(time.Duration(draw.Int64N(int64(verifyEvery))))}
+				x = &fullComparison{peerUID: uid, due: time.Now().Add(time.Duration(draw.Int64N(int64(verifyEvery))))}
 				all[uid] = x
 				if from, err := r.store.Keys.GetUint64(x.positionKey()); err == nil && from > 0 {
 					x.beginAt(v, from)
 				}
 			}
-			if x.isDone() && run.Now().After(x.due) {
+			if x.isDone() && time.Now().After(x.due) {
 				x.beginAt(v, 0)
 			}
 			if x.canContinueNow() {
@@ -84,13 +84,13 @@ func (x *fullComparison) beginAt(v *cluster.View, from uint64) {
 	shared := v.PartitionsSharedWith(x.peerUID)
 	left := v.Ring.Select(func(p int) bool { return shared.Has(p) && p >= v.Ring.Partition(from) })
 	x.antiEntropyPass = antiEntropyPass{remaining: ExchangeChunk{Partitions: left, From: from, maxScanBytes: verifyChunkBytes}}
-	x.due = run.Now().Add(verifyEvery)
+	x.due = time.Now().Add(verifyEvery)
 }
 
 // verifyNextChunk compares one chunk, and schedules the next. Each peer gets a part of the rate limit in proportion to
 // the data that it shares. The limit thus also holds at a node with which many peers start comparisons.
 func (r *Repair) verifyNextChunk(v *cluster.View, x *fullComparison) {
-	began := run.Now()
+	began := time.Now()
 	before := x.scannedBytes
 	r.exchangeNextChunk(&x.antiEntropyPass, x.peerUID)
 
@@ -117,8 +117,8 @@ func (r *Repair) savePosition(x *fullComparison) {
 	switch {
 	case x.isDone() && saved != 0:
 		_ = r.store.Keys.Remove(key)
-	case !x.isDone() && saved != x.remaining.From && run.Since(x.savedAt) >= verifySaveInterval:
-		x.savedAt = run.Now()
+	case !x.isDone() && saved != x.remaining.From && time.Since(x.savedAt) >= verifySaveInterval:
+		x.savedAt = time.Now()
 		_ = r.store.Keys.Set(store.Uint64KeyUpdate(key, x.remaining.From))
 	}
 }

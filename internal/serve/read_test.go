@@ -19,7 +19,7 @@ func TestReadsOfAConnectionTakeTurns(t *testing.T) {
 		from := &clientConn{ctx: t.Context(), readBudget: room.NewBudget(maxReadBytesPerConn)}
 		from.updateValueSizeEstimate(1 << 20)
 		for range 100 {
-			c := &clientCall{server: s, conn: from, deadline: run.Now().Add(time.Second)}
+			c := &clientCall{server: s, conn: from, deadline: time.Now().Add(time.Second)}
 			go func() {
 				if c.tryReserveReadMemory() {
 					admitted <- c

@@ -24,7 +24,7 @@ import (
 func TestCopyIsKnownAfterARefusedOpen(t *testing.T) {
 	s := open(t)
 	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, BackupMetadata{}))
-	life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
+	life := run.NewLifecycle(run.Settings{Clock: time.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
 	right := s.cfg
 	right.Dir = "/copy"
 	otherName, otherCluster := right, right
@@ -120,7 +120,7 @@ func TestDirectoryOneLevelOffIsNoNewNode(t *testing.T) {
 func TestCopyNamesTheFullVolume(t *testing.T) {
 	for full, other := range map[string]string{"/copy": "/node", "/node": "/copy"} {
 		var armed atomic.Bool
-		life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
+		life := run.NewLifecycle(run.Settings{Clock: time.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
 		defer life.Stop()
 		cfg := open(t).cfg
 		cfg.Dir = "/node"

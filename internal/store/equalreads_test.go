@@ -9,7 +9,6 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/invariants"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
@@ -59,10 +58,10 @@ func TestOwnerConfirmsOnlyWhatAReadWouldFind(t *testing.T) {
 			both:  func(t *testing.T, s *Store) { advanceHorizon(t, s, 200) },
 			owner: func(t *testing.T, s *Store) { require.NoError(t, s.Horizons.ResetHorizons(s.Place().Owned)) }},
 		"a promise": {owner: func(_ *testing.T, s *Store) {
-			s.Ballots.Prepare(run.Now(), &paxos.Prepare{Key: "k", Token: tokenOfK, Ballot: 300, Decided: func(replica.Status, uint64) {}})
+			s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "k", Token: tokenOfK, Ballot: 300, Decided: func(replica.Status, uint64) {}})
 		}},
 		"a promise for another key of the range": {confirms: true, owner: func(_ *testing.T, s *Store) {
-			s.Ballots.Prepare(run.Now(), &paxos.Prepare{Key: "j", Token: tokenOfK ^ 1, Ballot: 300, Decided: func(replica.Status, uint64) {}})
+			s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "j", Token: tokenOfK ^ 1, Ballot: 300, Decided: func(replica.Status, uint64) {}})
 		}},
 		"a range promise": {owner: func(_ *testing.T, s *Store) { s.Ballots.RaiseRangePromise(tokenOfK, tokenOfK, 300) }},
 		"a range promise below the horizon": {confirms: true,

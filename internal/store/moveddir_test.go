@@ -16,7 +16,7 @@ import (
 
 func TestFilesBesideTheEngineStayWithIt(t *testing.T) {
 	t.Chdir(t.TempDir())
-	life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
+	life := run.NewLifecycle(run.Settings{Clock: time.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
 	s, err := Open(life, Config{Dir: "node", FS: vfs.OS, MemoryBytes: 4 << 20, NodeID: "a", Cluster: "c", Listen: "a", N: 3})
 	require.NoError(t, err)
 	require.NoError(t, os.Rename("node", "moved"))

@@ -24,7 +24,7 @@ import (
 
 // open opens the store of node "a" in memory.
 func open(t *testing.T) *Store {
-	life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
+	life := run.NewLifecycle(run.Settings{Clock: time.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
 	s, err := Open(life, Config{Dir: "/a", FS: vfs.NewMem(1), MemoryBytes: 4 << 20, NodeID: "a", Cluster: "c", Listen: "a", N: 3})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })

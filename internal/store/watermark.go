@@ -50,7 +50,7 @@ func (w *ExpiryWatermark) Load() (deadlineMillis int64) {
 // passed that deadline, it forgets the deadline and returns 0.
 func (w *ExpiryWatermark) loadOrClearIfObsolete() (deadlineMillis int64) {
 	for current := w.current.Load(); current != nil; current = w.current.Load() {
-		if run.Since(current.keepUntil) <= 0 {
+		if time.Since(current.keepUntil) <= 0 {
 			return current.millis
 		}
 		w.current.CompareAndSwap(current, nil)
@@ -70,10 +70,10 @@ func (w *ExpiryWatermark) Raise(deadlineMillis int64, now time.Time) (accepted b
 	}
 	for {
 		current := w.current.Load()
-		if current != nil && current.millis >= deadlineMillis && run.Since(current.keepUntil) <= 0 {
+		if current != nil && current.millis >= deadlineMillis && time.Since(current.keepUntil) <= 0 {
 			return true
 		}
-		raised := w.current.CompareAndSwap(current, &expiredTTLDeadline{deadlineMillis, run.Now().Add(spread)})
+		raised := w.current.CompareAndSwap(current, &expiredTTLDeadline{deadlineMillis, time.Now().Add(spread)})
 		if raised {
 			return true
 		}
@@ -90,7 +90,7 @@ func (w *ExpiryWatermark) recordRestart(ago time.Duration, maxStamp uint64) {
 		minDeadline: began.Add(-offset).UnixMilli(),
 		maxDeadline: began.Add(offset).UnixMilli(),
 		maxStamp:    maxStamp,
-		keepUntil:   run.Now().Add(offset - ago),
+		keepUntil:   time.Now().Add(offset - ago),
 	})
 }
 
@@ -98,7 +98,7 @@ func (w *ExpiryWatermark) recordRestart(ago time.Duration, maxStamp uint64) {
 // have expired on peers with faster clocks. The local clock catches up within MaxClockOffset.
 func (w *ExpiryWatermark) MayHaveBeenLostInRestart() bool {
 	lost := w.lost.Load()
-	return lost != nil && run.Since(lost.keepUntil) <= 0
+	return lost != nil && time.Since(lost.keepUntil) <= 0
 }
 
 // MayHaveForgottenExpiryOf reports whether a restart may have made an expired value in r look live again. A node
@@ -112,7 +112,7 @@ func (w *ExpiryWatermark) MayHaveForgottenExpiryOf(r *replica.Record) bool {
 // restart. It considers only values whose TTL ends within MaxClockOffset of the restart.
 func (w *ExpiryWatermark) mayHaveExpiredBeforeRestart(r *replica.Record) bool {
 	lost := w.lost.Load()
-	if lost == nil || run.Since(lost.keepUntil) > 0 {
+	if lost == nil || time.Since(lost.keepUntil) > 0 {
 		w.lost.Store(nil)
 		return false
 	}

@@ -150,7 +150,7 @@ func (t *StateDiffer[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) (emi
 	for _, k := range missing {
 		s := &KeyState[T]{Key: k.key}
 		kind := Deleted
-		if k.deadline != 0 && k.deadline <= run.Now().UnixMilli() {
+		if k.deadline != 0 && k.deadline <= time.Now().UnixMilli() {
 			kind = Expired
 		}
 		t.applyState(s)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/outlet"
-	"example.com/kvstore/internal/base/run"
 )
 
 // handshakeLogInterval is the minimum time between log lines about failures to accept a connection or to complete a
@@ -50,7 +49,7 @@ func (l *rateLimitedErrorLog) Write(b []byte) (int, error) {
 func (l *rateLimitedErrorLog) allowLine() (skipped int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	now := run.Now()
+	now := time.Now()
 	if now.Sub(l.lastLogged) < handshakeLogInterval {
 		l.skipped++
 		return 0, false

@@ -61,10 +61,10 @@ func (c *Catalog) Refresh(ctx context.Context) (*Catalog, error) {
 // make that time restorable.
 func (c *Catalog) RefreshUntilRestorable(ctx context.Context, at int64, now func() time.Time) (*Catalog, error) {
 	const poll = 250 * time.Millisecond
-	for began := run.Now(); ; {
+	for began := time.Now(); ; {
 		age := now().Sub(TimeFromMillis(at))
 		next, err := c.Refresh(ctx)
-		if err != nil || next.RestorableTimes("").LatestTime() >= at || age < -time.Second || max(age, run.Since(began)) > next.MaxLogUploadInterval() {
+		if err != nil || next.RestorableTimes("").LatestTime() >= at || age < -time.Second || max(age, time.Since(began)) > next.MaxLogUploadInterval() {
 			return next, err
 		}
 		c = next

@@ -59,7 +59,7 @@ func callWithAdaptiveTimeout[T any](
 		defer release()
 	}
 	step := max(t.minStep, t.link.CurrentLevel())
-	began := run.Now()
+	began := time.Now()
 	try, endTry := context.WithCancel(ctx)
 	var probing sync.WaitGroup
 	var bucketAnswers bool
@@ -72,7 +72,7 @@ func callWithAdaptiveTimeout[T any](
 	probing.Wait()
 	switch {
 	case err == nil && !t.sizeIsEstimate:
-		t.link.RecordReply(step, run.Since(began), usual)
+		t.link.RecordReply(step, time.Since(began), usual)
 	case err == errNoAnswer && bucketAnswers && ctx.Err() == nil && !step.IsMax():
 		t.link.RecordTimeout(step)
 		t.minStep = t.link.LevelForRetry(step)

@@ -9,7 +9,6 @@ import (
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/invariants"
-	"example.com/kvstore/internal/base/run"
 )
 
 // This file deletes the objects that the archive no longer needs (rule: archive-keeps).
@@ -145,9 +144,9 @@ func (c *Catalog) mayBePrunedBy(cluster string) bool {
 func (p *Pruner) RetentionStart(c *Catalog, now int64) (unixMillis int64) {
 	if p.firstCallMillis == 0 {
 		p.firstCallMillis = now
-		p.firstCallAt = run.Now()
+		p.firstCallAt = time.Now()
 	}
-	now = min(now, p.firstCallMillis+run.Since(p.firstCallAt).Milliseconds())
+	now = min(now, p.firstCallMillis+time.Since(p.firstCallAt).Milliseconds())
 	before := func(keep time.Duration) int64 { return now - (keep + RetentionGracePeriod(keep)).Milliseconds() }
 	from := before(p.Keep)
 	for _, h := range c.Histories {
@@ -252,12 +251,12 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 	if !isBegun {
 		v.since = now
 	}
-	advancedAt := run.Now()
+	advancedAt := time.Now()
 	advanceTo := func(parts int) {
 		v.parts = parts
 		p.partlyVerified[u.Name] = v
-		p.verifyDuration += run.Since(advancedAt)
-		advancedAt = run.Now()
+		p.verifyDuration += time.Since(advancedAt)
+		advancedAt = time.Now()
 	}
 	// Read the header again, because the catalog may have cached it long ago.
 	if _, err := c.remote.ReadHeader(ctx, u.Name); err != nil {
@@ -272,7 +271,7 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 	if err != nil {
 		return err
 	}
-	p.verifyDuration += run.Since(advancedAt)
+	p.verifyDuration += time.Since(advancedAt)
 	p.verified[u.Name] = v.since
 	delete(p.partlyVerified, u.Name)
 	return nil

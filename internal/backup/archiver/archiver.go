@@ -92,7 +92,7 @@ const (
 // New returns an Archiver that immediately starts to collect the node's writes. It must be called before
 // cluster.Listen.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
-	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
+	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: time.Now()}
 	a.logUploader = logUploader{
 		archiver:    a,
 		busy:        run.NewSemaphore(1),
@@ -183,11 +183,11 @@ func (a *Archiver) newPacer(ctx context.Context) (pauseBetweenSteps func(pace.Jo
 		shortestStep = 250 * time.Microsecond
 		longestStep  = 4 * time.Millisecond
 	)
-	since := run.Now()
+	since := time.Now()
 	return func(job pace.JobKind) error {
-		if worked := run.Since(since); worked >= shortestStep && !a.life.Stopped() {
+		if worked := time.Since(since); worked >= shortestStep && !a.life.Stopped() {
 			_ = run.Pause(ctx, a.store.Throttle.PauseDurationAfterWork(job, min(worked, longestStep)))
-			since = run.Now()
+			since = time.Now()
 		}
 		return run.TranslateContextErr(ctx)
 	}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/backup/archive"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/topology"
 	"example.com/kvstore/lsm"
@@ -95,9 +94,9 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	defer c.mu.Unlock()
 	c.recordEpochChangeLocked()
 	b := c.mu.batch
-	if archive.TimestampToMillis(r.Max.Stamp) > c.mu.time || run.Since(c.mu.readAt) > clockReadInterval {
+	if archive.TimestampToMillis(r.Max.Stamp) > c.mu.time || time.Since(c.mu.readAt) > clockReadInterval {
 		c.refreshClockReadingLocked()
-		c.mu.readAt = run.Now()
+		c.mu.readAt = time.Now()
 	}
 	floor := max(r.Max.Stamp, 1) - 1
 	c.mu.stamps.floorOfStream = min(c.mu.stamps.floorOfStream, floor)

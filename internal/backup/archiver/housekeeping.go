@@ -93,7 +93,7 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 			charged += traffic
 			a.mu.Lock()
 			isOverdue := waiting+len(a.mu.newSegments) > maxWaitingSegments
-			rate := minHousekeepingRate + renewalRate + housekeepingFactor*a.mu.logRate.sustainedBytesPerSecond(run.Now())
+			rate := minHousekeepingRate + renewalRate + housekeepingFactor*a.mu.logRate.sustainedBytesPerSecond(time.Now())
 			a.mu.Unlock()
 			if small > maxWaitingSmallSegments && !a.hasLightCallers() {
 				isOverdue = true
@@ -106,7 +106,7 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 			if err := pause(pace.Routine); err != nil || !a.store.Throttle.IsBusyWithClients() {
 				return err
 			}
-			wait := m.budget.chargeAndComputePause(run.Now(), traffic, rate)
+			wait := m.budget.chargeAndComputePause(time.Now(), traffic, rate)
 			if wait == 0 {
 				return nil
 			}
@@ -148,7 +148,7 @@ func (m *maintenanceWorker) compactOwnLog(ctx context.Context) {
 		var err error
 		m.ownSegments, err = m.compactLogSegments(ctx, m.ownSegments, inputs)
 		m.recordPruneOrCompactResult(ctx, err)
-		isAuditDue := m.auditWanted.Load() || (!m.unfinished && run.Now().After(m.nextAuditTime()))
+		isAuditDue := m.auditWanted.Load() || (!m.unfinished && time.Now().After(m.nextAuditTime()))
 		if err != nil || isAuditDue {
 			return
 		}

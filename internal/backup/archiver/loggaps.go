@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/backup/archive"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/topology"
@@ -243,11 +242,11 @@ func (a *Archiver) ShouldDelayPartitionMove(v *cluster.View, next *topology.Epoc
 	}
 	// Under a lasting overload, the archived log always has a gap. So delay moves for at most maxMoveDelay, and
 	// then let them proceed for an equally long period.
-	if a.moveDelayBegan.IsZero() || run.Since(a.moveDelayBegan) > 2*maxMoveDelay {
-		a.moveDelayBegan = run.Now()
+	if a.moveDelayBegan.IsZero() || time.Since(a.moveDelayBegan) > 2*maxMoveDelay {
+		a.moveDelayBegan = time.Now()
 		a.life.Logger.Info("kvstore: rebalancing waits for the archive to catch up", "limit", maxMoveDelay)
 	}
-	return run.Since(a.moveDelayBegan) < maxMoveDelay
+	return time.Since(a.moveDelayBegan) < maxMoveDelay
 }
 
 func (a *Archiver) isAnyOwnerFillingLogGap(v *cluster.View) bool {

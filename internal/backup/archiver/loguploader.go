@@ -71,7 +71,7 @@ func (up *logUploader) loop() {
 	ctx := up.archiver.life.Context()
 	retry := minRetryDelay
 	for !up.archiver.life.Stopped() {
-		next := run.Now().Add(up.archiver.Every + up.archiver.store.Self.TimerJitter())
+		next := time.Now().Add(up.archiver.Every + up.archiver.store.Self.TimerJitter())
 		var err error
 		switch {
 		case !up.archiver.collector.hasEverStoredPartitions():
@@ -79,7 +79,7 @@ func (up *logUploader) loop() {
 			err = up.flush(ctx, flushIfDue)
 			up.archiver.recordStageResult(stageSend, err)
 		default:
-			next = run.Now().Add(minRetryDelay + up.archiver.store.Self.TimerJitter())
+			next = time.Now().Add(minRetryDelay + up.archiver.store.Self.TimerJitter())
 		}
 		switch {
 		case err == nil:
@@ -115,7 +115,7 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	var pinPoint *store.ArchivePosition
 	if when == flushAtClose || up.shouldAdvanceRetentionPin() {
 		pinPoint = up.archiver.store.Pin.CaptureArchivePosition()
-		up.pinSampledAt = run.Now()
+		up.pinSampledAt = time.Now()
 	}
 	if when == flushIfDue && !up.isUploadDue() {
 		up.releaseArchivedTombstones(pinPoint)
@@ -143,7 +143,7 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 func (up *logUploader) shouldAdvanceRetentionPin() bool {
 	pin := up.archiver.store.Pin.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()
-	return isOutdated || run.Since(up.pinSampledAt) >= pinInterval
+	return isOutdated || time.Since(up.pinSampledAt) >= pinInterval
 }
 
 func (up *logUploader) isUploadDue() bool {
@@ -151,7 +151,7 @@ func (up *logUploader) isUploadDue() bool {
 	if up.emptySegmentCount == emptySegmentsUntilIdle {
 		pause = archive.Heartbeat
 	}
-	return up.archiver.collector.hasUnarchivedChanges() || run.Since(up.sentAt) >= pause || up.stream.Through < up.requestedThrough.Load()
+	return up.archiver.collector.hasUnarchivedChanges() || time.Since(up.sentAt) >= pause || up.stream.Through < up.requestedThrough.Load()
 }
 
 // verifyBucketBeforeUploading checks that the bucket belongs to this cluster and matches the data directory.
@@ -239,13 +239,13 @@ func (up *logUploader) uploadBatch(ctx context.Context, nodeIsClosing bool) erro
 	up.sending = nil
 	up.free = b
 	up.emptySegmentCount = empty
-	up.sentAt = run.Now()
+	up.sentAt = time.Now()
 	if u.Idle {
 		up.free = new(logBatch)
 	}
 	up.archiver.mu.Lock()
 	up.archiver.mu.last = u
-	up.archiver.mu.logRate.add(run.Now(), u.Bytes)
+	up.archiver.mu.logRate.add(time.Now(), u.Bytes)
 	up.archiver.mu.newSegments = append(up.archiver.mu.newSegments, u)
 	up.archiver.mu.Unlock()
 	up.archiver.collector.markBatchSent(u.Idle)

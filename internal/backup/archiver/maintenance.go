@@ -111,14 +111,14 @@ func (m *maintenanceWorker) loop() {
 			return
 		}
 		wanted := m.auditWanted.Swap(false)
-		isDue := wanted || m.archiver.currentLogStreamAndEpoch() != m.audited || !run.Now().Before(next)
+		isDue := wanted || m.archiver.currentLogStreamAndEpoch() != m.audited || !time.Now().Before(next)
 		if !isDue {
 			isDue = m.pollForBucketChanges(ctx)
 		}
 		if isDue {
 			m.auditAndBackfill(ctx)
-		} else if !m.remindAt.IsZero() && !run.Now().Before(m.remindAt) {
-			m.requestUploadsFromMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
+		} else if !m.remindAt.IsZero() && !time.Now().Before(m.remindAt) {
+			m.requestUploadsFromMembers(ctx, m.archiver.cluster.View(), time.Since(m.auditedAt))
 		}
 		m.addNewCompactionCandidates()
 		m.compactOwnLog(ctx)
@@ -130,10 +130,10 @@ func (m *maintenanceWorker) loop() {
 // segments are ignored, because they disappear whenever they are compacted.
 func (m *maintenanceWorker) pollForBucketChanges(ctx context.Context) (changed bool) {
 	last := m.archiver.lastLogSegment()
-	if !last.Idle || min(run.Since(m.auditedAt), run.Since(m.polledAt)) < archive.Heartbeat/2 {
+	if !last.Idle || min(time.Since(m.auditedAt), time.Since(m.polledAt)) < archive.Heartbeat/2 {
 		return false
 	}
-	m.polledAt = run.Now()
+	m.polledAt = time.Now()
 	listing, err := m.archiver.Remote.ListObjectNamesUpTo(ctx, last.Name)
 	if err != nil {
 		// Ignore the error. If the bucket keeps failing, the next heartbeat upload reports that.
@@ -170,7 +170,7 @@ func archiveRecheckDelay(problemAge time.Duration) time.Duration {
 // auditAndBackfill checks which of this node's data the archive lacks, and uploads at most one backup to supply it.
 // If nothing is missing, one node of the cluster also prunes the archive.
 func (m *maintenanceWorker) auditAndBackfill(ctx context.Context) {
-	defer func() { m.auditedAt = run.Now() }()
+	defer func() { m.auditedAt = time.Now() }()
 	v := m.archiver.cluster.View()
 	reports := m.archiver.collectReports(ctx, v, m.archiver.collector.now())
 	s, err := m.auditBucket(ctx, v, reports)
@@ -186,10 +186,10 @@ func (m *maintenanceWorker) auditAndBackfill(ctx context.Context) {
 	}
 	m.archiver.recordStageResult(stageBackfill, err)
 	if err != nil {
-		m.behindSince = cmp.Or(m.behindSince, run.Now())
+		m.behindSince = cmp.Or(m.behindSince, time.Now())
 		return
 	}
-	isPruningOverdue := run.Since(cmp.Or(m.prunedAt, m.archiver.opened)) > maxPruningDelay
+	isPruningOverdue := time.Since(cmp.Or(m.prunedAt, m.archiver.opened)) > maxPruningDelay
 	if !m.behindSince.IsZero() || (m.unfinished && !isPruningOverdue) {
 		return
 	}
@@ -201,7 +201,7 @@ func (m *maintenanceWorker) auditAndBackfill(ctx context.Context) {
 	if s.shouldThisNodePrune() {
 		m.recordPruneOrCompactResult(ctx, m.pruneAndCompact(ctx, v, s.history))
 	}
-	m.prunedAt = run.Now()
+	m.prunedAt = time.Now()
 }
 
 // requestUploadsFromMembers asks all members to upload their logs now, because idle members upload rarely. A
@@ -223,7 +223,7 @@ func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cl
 	m.toNotify = unheard
 	m.remindAt = time.Time{}
 	if isOwed {
-		m.remindAt = run.Now().Add(archiveRecheckDelay(waited) + m.archiver.store.Self.TimerJitter())
+		m.remindAt = time.Now().Add(archiveRecheckDelay(waited) + m.archiver.store.Self.TimerJitter())
 	}
 }
 
@@ -260,7 +260,7 @@ func (m *maintenanceWorker) pruneAndCompact(ctx context.Context, v *cluster.View
 			}
 		}
 	}
-	began := run.Now()
+	began := time.Now()
 	for _, stream := range slices.Sorted(maps.Keys(ended)) {
 		left := slices.DeleteFunc(ended[stream], func(t *archive.Upload) bool { return m.pruner.WasDeleted(t.Name) })
 		for {
@@ -268,7 +268,7 @@ func (m *maintenanceWorker) pruneAndCompact(ctx context.Context, v *cluster.View
 			if inputs == nil {
 				break
 			}
-			if run.Since(began) > busyAuditInterval {
+			if time.Since(began) > busyAuditInterval {
 				// Stop for now and resume on the next pass, so that this node also gets to compact its own log.
 				m.unfinished = true
 				return nil
@@ -293,7 +293,7 @@ func (m *maintenanceWorker) addNewCompactionCandidates() {
 			m.ownSegments = append(m.ownSegments, t)
 		}
 		if t.Bytes > 0 {
-			m.wroteAt = run.Now()
+			m.wroteAt = time.Now()
 		}
 	}
 	m.archiver.mu.newSegments = nil

@@ -14,7 +14,6 @@ import (
 	"weak"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/run"
 )
 
 const (
@@ -55,7 +54,7 @@ func (b *heartbeat) wasProcessRecentlyPaused(now time.Time) bool {
 }
 
 // NewWatch returns a Watch that detects process pauses from now on.
-func NewWatch() *Watch { return newWatch(run.Now) }
+func NewWatch() *Watch { return newWatch(time.Now) }
 
 func newWatch(now func() time.Time) *Watch {
 	w := &Watch{now: now}
@@ -67,7 +66,7 @@ func newWatch(now func() time.Time) *Watch {
 // scheduleHeartbeat sets a timer for the next multiple of heartbeatInterval, so that all Watches in a process share
 // one wakeup.
 func scheduleHeartbeat(ref weak.Pointer[Watch]) {
-	now := run.Now()
+	now := time.Now()
 	time.AfterFunc(now.Truncate(heartbeatInterval).Add(heartbeatInterval).Sub(now), func() {
 		if w := ref.Value(); w != nil && !w.stopped.Load() {
 			w.renewHeartbeatIfDue(0)

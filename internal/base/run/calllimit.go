@@ -32,7 +32,7 @@ func NewCallLimit(places int) *CallLimit {
 	if places == 0 {
 		return nil
 	}
-	return &CallLimit{places: int64(places), created: Now()}
+	return &CallLimit{places: int64(places), created: time.Now()}
 }
 
 // TryEnter takes a place for a new call. If none is free, it counts a refusal and returns false, unless ctx comes from
@@ -79,7 +79,7 @@ func (l *CallLimit) Refused() uint64 {
 	return l.refused.Load()
 }
 
-func (l *CallLimit) currentSecond() int64 { return int64(Since(l.created)/time.Second) + 1 }
+func (l *CallLimit) currentSecond() int64 { return int64(time.Since(l.created)/time.Second) + 1 }
 
 func (l *CallLimit) recordRefusal() {
 	l.refused.Add(1)

@@ -48,7 +48,7 @@ type cpuSample struct {
 func NewIdleMeter() *IdleMeter {
 	return newIdleMeter(func() cpuSample {
 		used, _ := CPUTime()
-		s := cpuSample{at: Now(), cores: AvailableCores(), used: used, idle: idleTime(systemFiles)}
+		s := cpuSample{at: time.Now(), cores: AvailableCores(), used: used, idle: idleTime(systemFiles)}
 		s.wakeups, s.waited = readSchedulerLatency()
 		return s
 	})
@@ -63,7 +63,7 @@ func newIdleMeter(sample func() cpuSample) *IdleMeter {
 // Read returns the number of cores available to the process, and how many of them are idle.
 func (m *IdleMeter) Read() (cores, idle float64) {
 	if m.sampling.TryLock() {
-		if last := m.last.Load(); Since(last.at) >= idleSampleInterval {
+		if last := m.last.Load(); time.Since(last.at) >= idleSampleInterval {
 			m.last.Store(last.computeMovingAveragesFor(m.sample()))
 		}
 		m.sampling.Unlock()

@@ -12,7 +12,7 @@ import (
 func TestWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		life, c := NewLifecycle(Settings{}), make(chan int, 1)
-		_, err := Wait(life.Context(), Now().Add(time.Second), c)
+		_, err := Wait(life.Context(), time.Now().Add(time.Second), c)
 		require.Equal(t, ErrTimeout, err)
 
 		ctx, cancel := context.WithCancelCause(t.Context())
@@ -25,7 +25,7 @@ func TestWait(t *testing.T) {
 		require.Equal(t, ErrClosed, err)
 		for i := range 100 {
 			c <- i
-			got, err := Wait(life.Context(), Now(), c)
+			got, err := Wait(life.Context(), time.Now(), c)
 			require.NoError(t, err, "a value that is there wins")
 			require.Equal(t, i, got)
 		}

@@ -16,19 +16,19 @@ type Pacer struct {
 
 // NewPacer returns a Pacer that calls pauseFor after each burst of work to get the length of the pause.
 func NewPacer(pauseFor func(worked time.Duration) time.Duration) *Pacer {
-	return &Pacer{pauseFor: pauseFor, workingSince: Now()}
+	return &Pacer{pauseFor: pauseFor, workingSince: time.Now()}
 }
 
 // MaybePause sleeps if the work has run long enough since the last pause. The caller must not hold a lock.
 func (p *Pacer) MaybePause() {
-	worked := Since(p.workingSince)
+	worked := time.Since(p.workingSince)
 	if worked < maxWorkBetweenPauses {
 		return
 	}
 	// Cap the time that counts as work. A much longer burst was probably blocked rather than using the CPU.
 	if pause := p.pauseFor(min(worked, 2*maxWorkBetweenPauses)); pause > 0 {
 		<-time.After(pause)
-		p.Paused += Since(p.workingSince) - worked
+		p.Paused += time.Since(p.workingSince) - worked
 	}
-	p.workingSince = Now()
+	p.workingSince = time.Now()
 }

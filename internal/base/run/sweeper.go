@@ -59,7 +59,7 @@ func (s *Sweeper) scheduleEarlier(skipped, untilTick time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.skipped.Store(min(s.skipped.Load(), int64(skipped)))
-	next := Now().Add(skipped + untilTick)
+	next := time.Now().Add(skipped + untilTick)
 	if s.mu.next.IsZero() || next.Before(s.mu.next) {
 		s.mu.next = next
 		s.setTimerLocked()
@@ -69,7 +69,7 @@ func (s *Sweeper) scheduleEarlier(skipped, untilTick time.Duration) {
 func (s *Sweeper) setTimerLocked() {
 	if !s.mu.next.IsZero() && !s.mu.running && !s.mu.stopped {
 		// A timer that is already due crashes the race detector under synctest (go.dev/issue/78156).
-		s.mu.timer.Reset(max(s.mu.next.Sub(Now()), time.Nanosecond))
+		s.mu.timer.Reset(max(time.Until(s.mu.next), time.Nanosecond))
 	}
 }
 

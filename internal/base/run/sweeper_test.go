@@ -40,11 +40,11 @@ func TestSweeperIsAtMostOneTickLate(t *testing.T) {
 		s := NewSweeper(testTick, func() bool {
 			mu.Lock()
 			defer mu.Unlock()
-			assert.GreaterOrEqual(t, Since(last), testTick)
-			last = Now()
+			assert.GreaterOrEqual(t, time.Since(last), testTick)
+			last = time.Now()
 			deadlines = slices.DeleteFunc(deadlines, func(d time.Time) bool {
-				assert.LessOrEqual(t, Since(d), testTick)
-				return Since(d) > 0
+				assert.LessOrEqual(t, time.Since(d), testTick)
+				return time.Since(d) > 0
 			})
 			return len(deadlines) > 0
 		})
@@ -52,7 +52,7 @@ func TestSweeperIsAtMostOneTickLate(t *testing.T) {
 		for range 2000 {
 			dueIn := time.Duration(rng.IntN(100)) * time.Millisecond
 			mu.Lock()
-			deadlines = append(deadlines, Now().Add(dueIn))
+			deadlines = append(deadlines, time.Now().Add(dueIn))
 			mu.Unlock()
 			s.Schedule(dueIn)
 			time.Sleep(time.Duration(rng.IntN(150)) * time.Millisecond)

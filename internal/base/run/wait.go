@@ -22,13 +22,6 @@ func (timeoutError) Is(t error) bool { return t == context.DeadlineExceeded }
 // Forever is the zero time. As a deadline it means no deadline.
 var Forever time.Time
 
-// Now returns the current time for measuring durations and deadlines. Timestamps and TTLs use Settings.Clock
-// instead.
-func Now() time.Time { return time.Now() }
-
-// Since returns the time elapsed since t.
-func Since(t time.Time) time.Duration { return time.Since(t) }
-
 // Earlier returns the earlier of two times.
 func Earlier(a, b time.Time) time.Time {
 	if b.Before(a) {
@@ -61,7 +54,7 @@ func Wait[T any](ctx context.Context, deadline time.Time, c <-chan T) (value T, 
 	}
 	var timeout <-chan time.Time
 	if !deadline.IsZero() {
-		left := deadline.Sub(Now())
+		left := time.Until(deadline)
 		if left <= 0 {
 			// Avoid a timer that is already due, which crashes the race detector under synctest (go.dev/issue/78156).
 			return value, cmp.Or(TranslateContextErr(ctx), ErrTimeout)
@@ -83,7 +76,7 @@ func Wait[T any](ctx context.Context, deadline time.Time, c <-chan T) (value T, 
 // Pause waits for d. It fails if ctx ends first.
 func Pause(ctx context.Context, d time.Duration) error {
 	if d > 0 {
-		_, _ = Wait[struct{}](ctx, Now().Add(d), nil)
+		_, _ = Wait[struct{}](ctx, time.Now().Add(d), nil)
 	}
 	return TranslateContextErr(ctx)
 }

@@ -40,17 +40,17 @@ func (y *AdaptiveYielder) Yield() { y.Offer(runtime.Gosched) }
 // IsSuspended reports whether Yield currently does nothing, because the processors are busy with other work.
 func (y *AdaptiveYielder) IsSuspended() bool {
 	until := y.backoffUntil.Load()
-	return until != nil && Now().Before(*until)
+	return until != nil && time.Now().Before(*until)
 }
 
 // Offer is like Yield, but calls the given function instead of runtime.Gosched.
 func (y *AdaptiveYielder) Offer(yield func()) {
-	began := Now()
+	began := time.Now()
 	if until := y.backoffUntil.Load(); until != nil && began.Before(*until) {
 		return
 	}
 	yield()
-	took := Since(began)
+	took := time.Since(began)
 	credit := min(time.Duration(y.credit.Load())+maxMeanYieldTime-took, maxCredit)
 	y.credit.Store(int64(max(credit, 0)))
 	if credit < 0 {

@@ -19,7 +19,7 @@ func serve(t *testing.T, calls int, every, hold time.Duration) (served []int) {
 	var wg sync.WaitGroup
 	for i := range calls {
 		wg.Go(func() {
-			deadline := run.Now().Add(time.Second)
+			deadline := time.Now().Add(time.Second)
 			unlock, err := l.Lock(t.Context(), "key", deadline)
 			if err != nil {
 				return
@@ -54,7 +54,7 @@ func TestLocksStarveNobodyAfterAStall(t *testing.T) {
 		for range 50 {
 			wg.Go(func() {
 				for range 20 {
-					unlock, err := l.Lock(t.Context(), "key", run.Now().Add(time.Second))
+					unlock, err := l.Lock(t.Context(), "key", time.Now().Add(time.Second))
 					if !assert.NoError(t, err) {
 						return
 					}

@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"example.com/kvstore/internal/base/run"
 )
 
 // TestPrecedenceSharedPlace: of two Updates of one node that wait in the queue, the second does not
@@ -16,7 +14,7 @@ func TestPrecedenceSharedPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p UpdateRetryQueues
 		p.ReserveTurn("k", "a")
-		go p.AwaitTurn(t.Context(), "k", "b", run.Now().Add(turnDuration/2))
-		require.NoError(t, p.AwaitTurn(t.Context(), "k", "b", run.Now().Add(time.Minute)))
+		go p.AwaitTurn(t.Context(), "k", "b", time.Now().Add(turnDuration/2))
+		require.NoError(t, p.AwaitTurn(t.Context(), "k", "b", time.Now().Add(time.Minute)))
 	})
 }

@@ -70,7 +70,7 @@ func (o *Owner) ReadMany(m *Arena, q *replica.ManyRequest, deadline time.Time) r
 // callback must not block. The record is valid only if the status is OK, and only during the callback.
 func (o *Owner) readMany(limits *replySizeLimiter, q *replica.ManyRequest, deadline time.Time, answer func(replica.Status, *replica.Record)) {
 	place := o.store.Place()
-	late := run.Now().After(deadline)
+	late := time.Now().After(deadline)
 	admit := func(token uint64) replica.Status {
 		status := place.Admit(q.Epoch, place.Ring.Partition(token))
 		if status == replica.OK && (late || limits.isFull()) {
@@ -109,7 +109,7 @@ func (o *Owner) readMany(limits *replySizeLimiter, q *replica.ManyRequest, deadl
 			if err != nil {
 				answer(errs.ToStatus(err), nil)
 			}
-			late = run.Now().After(deadline)
+			late = time.Now().After(deadline)
 			next++
 		}
 	}

@@ -2,8 +2,8 @@ package owner
 
 import (
 	"sync/atomic"
+	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
@@ -32,7 +32,7 @@ func (r *withdrawnPaxosPrepares) has(p *paxos.Prepare) bool { return r.slot(p).L
 // if the prepare has not arrived yet.
 func (o *Owner) WithdrawPaxosPrepare(p *paxos.Prepare) {
 	o.released.add(p)
-	o.store.Ballots.WithdrawPrepare(run.Now(), p)
+	o.store.Ballots.WithdrawPrepare(time.Now(), p)
 }
 
 func (o *Owner) serveWithdrawPaxosPrepare(r cluster.Request) {

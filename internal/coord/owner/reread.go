@@ -76,7 +76,7 @@ func (o *Owner) readFromOtherOwners(
 				answers <- cluster.Answer{Err: err}
 			}
 			asked++
-			until = run.Now().Add(cluster.HedgeAfter)
+			until = time.Now().Add(cluster.HedgeAfter)
 		}
 		a, err := run.Wait(o.life.Context(), until, answers)
 		if err != nil {

@@ -4,7 +4,6 @@ import (
 	"math"
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
@@ -53,7 +52,7 @@ func (o *Owner) ScanPageForCaller(m *Arena, q *replica.ScanRequest, opts PageOpt
 
 // isContestedProposal reports whether the scanned record r holds a Paxos proposal that another ballot may undo.
 func (o *Owner) isContestedProposal(r *replica.KeyRecord, sweepCount, horizon uint64) bool {
-	doubts := o.store.Ballots.AssessReadUncertainty(sweepCount, lsm.Token(r.Key), r.Key, &r.Record, horizon, run.Now)
+	doubts := o.store.Ballots.AssessReadUncertainty(sweepCount, lsm.Token(r.Key), r.Key, &r.Record, horizon, time.Now)
 	contested := doubts.Contested || doubts.Missed
 	if !contested && doubts.PromiseDropped {
 		// Promises are swept on healthy nodes too. One that mattered has left a newer record or a range promise.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -70,7 +71,7 @@ func TestBudgetBeyondTheMachine(t *testing.T) {
 	}
 	for budget, warned := range map[int64]bool{there + 1: true, there: false} {
 		var log strings.Builder
-		life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		life := run.NewLifecycle(run.Settings{Clock: time.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		var m Monitor
 		m.Start(life, ResourceMeter{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} },
 			Watched: func() int64 { return 0 },

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/load/room"
 	"example.com/kvstore/internal/monitor/activity"
@@ -44,7 +43,7 @@ type Stopwatch struct {
 
 // Start returns a running stopwatch.
 func (rec *Recorder) Start(call Kind, level coord.Level) Stopwatch {
-	return Stopwatch{rec: rec, began: run.Now(), running: true, call: call, level: level}
+	return Stopwatch{rec: rec, began: time.Now(), running: true, call: call, level: level}
 }
 
 // InitForGetCall initializes s for a Get. It starts the stopwatch only if latency measurement is on. Otherwise the
@@ -58,7 +57,7 @@ func (s *Stopwatch) InitForGetCall(rec *Recorder, level coord.Level) {
 }
 
 // Start starts the stopwatch unless it is running.
-func (s *Stopwatch) Start() { s.StartAt(run.Now()) }
+func (s *Stopwatch) Start() { s.StartAt(time.Now()) }
 
 // StartAt is like Start for a caller that has just read the clock.
 func (s *Stopwatch) StartAt(now time.Time) {
@@ -73,7 +72,7 @@ func (s *Stopwatch) Elapsed() time.Duration {
 	if !s.running {
 		return 0
 	}
-	return run.Since(s.began)
+	return time.Since(s.began)
 }
 
 // RecordSingleKeyCall records the latency and result of a single-key call. err is the error that the caller receives.
@@ -86,7 +85,7 @@ func (s *Stopwatch) RecordSingleKeyCall(ctx context.Context, key string, err err
 	if !s.running {
 		return
 	}
-	took := run.Since(s.began)
+	took := time.Since(s.began)
 	s.rec.recordLatency(s.call, s.level, took)
 	if s.rec.isSlowOrFailed(took, err) {
 		s.rec.countFailedCall(ctx, took, err)

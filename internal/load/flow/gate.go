@@ -58,13 +58,13 @@ type Part struct {
 // Enter waits until enough owners can take b, for at most three quarters of the timeout. If it waits in vain, it returns the
 // owners that are behind. In both cases, the caller must call Release for each part.
 func (g *Gate) Enter(ctx context.Context, b *Batch, timeout time.Duration) (behind []*Owner) {
-	giveUpAt := run.Now().Add(timeout - timeout/4)
+	giveUpAt := time.Now().Add(timeout - timeout/4)
 	b.arrivedAt = g.Now()
 	b.timeout = timeout
 	b.entered = make(chan struct{})
 	g.update(func(time.Duration) { g.waiting = append(g.waiting, b) })
-	for ctx.Err() == nil && run.Now().Before(giveUpAt) {
-		nextCheck := run.Now().Add(max(timeout/checksPerTimeout, time.Millisecond))
+	for ctx.Err() == nil && time.Now().Before(giveUpAt) {
+		nextCheck := time.Now().Add(max(timeout/checksPerTimeout, time.Millisecond))
 		if _, err := run.Wait(ctx, run.Earlier(nextCheck, giveUpAt), b.entered); err == nil {
 			return nil
 		}

@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"example.com/kvstore/internal/base/run"
 )
 
 const mib = 1 << 20
@@ -19,7 +17,7 @@ func read(ctx context.Context, n int) error {
 	if Take(ctx, n) {
 		return nil
 	}
-	if err := Of(ctx).Wait(ctx, run.Now().Add(time.Second), n); err != nil {
+	if err := Of(ctx).Wait(ctx, time.Now().Add(time.Second), n); err != nil {
 		return err
 	}
 	return read(ctx, n)

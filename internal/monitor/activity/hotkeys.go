@@ -91,7 +91,7 @@ type callCounts struct{ reads, writes uint32 }
 
 // NewHotKeys returns a HotKeys that has seen no calls.
 func NewHotKeys() *HotKeys {
-	h := &HotKeys{started: run.Now()}
+	h := &HotKeys{started: time.Now()}
 	h.endPeriod = time.AfterFunc(periodLength, func() { h.calls.Store((h.calls.Load()>>32 + 1) << 32) })
 	h.endPeriod.Stop()
 	h.interval.Store(unknownInterval)
@@ -103,7 +103,7 @@ func NewHotKeys() *HotKeys {
 // cacheCurrentInterval reads the clock, and returns the number of the current interval of the sliding window. It caches
 // the number until that interval ends.
 func (h *HotKeys) cacheCurrentInterval() (intervalNumber int64) {
-	uptime := run.Since(h.started)
+	uptime := time.Since(h.started)
 	interval := int64(uptime / intervalLength)
 	h.interval.Store(interval)
 	h.endInterval.Reset(intervalLength - uptime%intervalLength - timerOffset)
@@ -236,7 +236,7 @@ func (e *hotKeyEntry) totals() (reads, writes uint64) {
 // Rates returns the call rates of the busiest keys and key groups that match readablePrefixes. The map is keyed by
 // hash, because two long keys may be equal once they are truncated for the report.
 func (h *HotKeys) Rates(readablePrefixes AllowedKeyPrefixes) map[uint64]report.HotKey {
-	uptime := run.Since(h.started)
+	uptime := time.Since(h.started)
 	window := min(uptime, (intervals-1)*intervalLength+uptime%intervalLength)
 	seconds := max(window.Seconds(), 1)
 	rates := map[uint64]report.HotKey{}

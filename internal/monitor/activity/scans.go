@@ -4,7 +4,6 @@ import (
 	"sync"
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/ring"
 )
 
@@ -43,7 +42,7 @@ type pausedScan struct {
 
 // Pause remembers an unfinished scan whose last request has read the given range of tokens.
 func (p *PausedScans) Pause(prefix string, from, to uint64, total ScanTotal) {
-	scan := pausedScan{ring.Token(prefix), from, to, run.Now(), total}
+	scan := pausedScan{ring.Token(prefix), from, to, time.Now(), total}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.added++
@@ -58,7 +57,7 @@ func (p *PausedScans) Resume(prefix string, from uint64) (total ScanTotal, ok bo
 	defer p.mu.Unlock()
 	for age := range min(p.mu.added, maxPausedScans) {
 		s := &p.mu.scans[(p.mu.added-age)%maxPausedScans]
-		if s.prefixHash == hash && s.from < from && from <= s.to && run.Since(s.at) <= maxScanPause {
+		if s.prefixHash == hash && s.from < from && from <= s.to && time.Since(s.at) <= maxScanPause {
 			total = s.total
 			*s = pausedScan{}
 			return total, true

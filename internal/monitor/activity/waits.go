@@ -72,7 +72,7 @@ type recordedWait struct {
 
 // RecordIfLong is like Record, but ignores waits shorter than MinWait.
 func (w *WaitLog) RecordIfLong(key string, cause WaitCause, waitStart time.Time) {
-	if run.Since(waitStart) >= MinWait {
+	if time.Since(waitStart) >= MinWait {
 		w.Record(key, cause, waitStart)
 	}
 }
@@ -89,14 +89,14 @@ func (w *WaitLog) Record(key string, cause WaitCause, waitStart time.Time) {
 		old := &s.waits[i]
 		if old.token == token && old.cause == cause && waitStart.Sub(old.to) < MinWait {
 			old.from = run.Earlier(old.from, waitStart)
-			old.to = run.Now()
+			old.to = time.Now()
 			return
 		}
 		if old.to.Before(oldest.to) {
 			oldest = old
 		}
 	}
-	*oldest = recordedWait{token, cause, waitStart, run.Now()}
+	*oldest = recordedWait{token, cause, waitStart, time.Now()}
 }
 
 // A Delay says what a call has waited for, and for how long.

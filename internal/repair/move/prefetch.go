@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster/fleet"
 	"example.com/kvstore/internal/load/pace"
 	"example.com/kvstore/internal/topology"
@@ -161,7 +160,7 @@ func (f *pagePrefetcher) learnFrom(pg *streamedPage, pc *pendingTokenRange, ende
 		f.gauges[s.sourceUID] = g
 	}
 	if len(pg.samples) > 0 {
-		f.turns.measure(run.Now(), pg.samples[0])
+		f.turns.measure(time.Now(), pg.samples[0])
 	}
 	f.turns.observe(pg)
 }
@@ -249,7 +248,7 @@ func (f *pagePrefetcher) planFor(partition int) fetchPlan {
 	from := f.sourcesFor(partition, pinnedUID)
 	var turn sourceTurn
 	if f.rebuild != nil && pinnedUID == 0 {
-		turn = f.turns.choose(run.Now(), from, f.gauges)
+		turn = f.turns.choose(time.Now(), from, f.gauges)
 	}
 	for _, source := range from {
 		g := f.gauges[source.UID]
@@ -279,14 +278,14 @@ func (f *pagePrefetcher) planFor(partition int) fetchPlan {
 // as long as they fit into the memory reserved for the range. Pages are consumed in order, so fetching the
 // remainder later would hold up all following ranges.
 func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
-	began := run.Now()
+	began := time.Now()
 	pg, err := f.fetchPage(r)
 	if err != nil {
 		// Treat any slow failure as a timeout. Pages that saturate a link also delay gossip, so the source may be
 		// declared down before the page request reaches its deadline.
-		return fetchResult{err: err, timedOut: errs.IsAny(err, errs.Timeout) || run.Since(began) >= f.mover.life.MaxRequest}
+		return fetchResult{err: err, timedOut: errs.IsAny(err, errs.Timeout) || time.Since(began) >= f.mover.life.MaxRequest}
 	}
-	pg.took = run.Since(began)
+	pg.took = time.Since(began)
 	got := fetchResult{page: pg}
 	used := max(uint64(pg.bytes), smallPageBytes)
 	if used+basePageBytes < r.bytes {

@@ -30,7 +30,7 @@ func TestStampsRiseOverACrash(t *testing.T) {
 	var ceiling TimestampCeiling
 	var last uint64
 	for _, wall := range []time.Time{noon, noon.Add(-time.Hour), noon} {
-		stamp, err := open(t, wall, &ceiling).IssueTimestamp(t.Context(), 0, run.Now().Add(time.Minute))
+		stamp, err := open(t, wall, &ceiling).IssueTimestamp(t.Context(), 0, time.Now().Add(time.Minute))
 		require.NoError(t, err)
 		require.Greater(t, stamp, last)
 		require.LessOrEqual(t, stamp, ceiling.Stamp)
@@ -43,7 +43,7 @@ func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
 	c := open(t, noon, &ceiling)
 	c.syncTime.RecordWrite(noon.Add(-2*time.Minute), noon.Add(-time.Minute))
 	c.syncTime.RecordWrite(noon.Add(-time.Minute), noon)
-	_, err := c.IssueTimestamp(t.Context(), 0, run.Now().Add(time.Minute))
+	_, err := c.IssueTimestamp(t.Context(), 0, time.Now().Add(time.Minute))
 	require.NoError(t, err)
 
 	for _, passed := range []time.Duration{time.Second, 2 * time.Second} {
@@ -57,7 +57,7 @@ func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
 
 func TestAClockThatWasPutBackIsNotWaitedFor(t *testing.T) {
 	var ceiling TimestampCeiling
-	_, err := open(t, noon, &ceiling).IssueTimestamp(t.Context(), 0, run.Now().Add(time.Minute))
+	_, err := open(t, noon, &ceiling).IssueTimestamp(t.Context(), 0, time.Now().Add(time.Minute))
 	require.NoError(t, err)
 	require.Zero(t, open(t, noon.Add(-5*time.Second), &ceiling).RemainingStartupDelay())
 }
@@ -92,7 +92,7 @@ func TestLeadsDoNotAddUp(t *testing.T) {
 func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
 	for name, use := range map[string]func(c *Clock) error{
 		"stamps": func(c *Clock) error {
-			_, err := c.IssueTimestamp(t.Context(), 0, run.Now().Add(time.Minute))
+			_, err := c.IssueTimestamp(t.Context(), 0, time.Now().Add(time.Minute))
 			return err
 		},
 		"takes writes": func(c *Clock) error {

@@ -3,7 +3,6 @@ package throttle
 import (
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/load/pace"
 	"example.com/kvstore/replica"
 )
@@ -13,7 +12,7 @@ import (
 func (t *Throttle) RecordBacklogAge(job pace.JobKind, age time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.mu.debts.EnsureAgeAtLeast(run.Now(), job, age)
+	t.mu.debts.EnsureAgeAtLeast(time.Now(), job, age)
 }
 
 // AllowedPace returns how fast a background job may run under the current load, and records that the job is active.
@@ -21,7 +20,7 @@ func (t *Throttle) AllowedPace(job pace.JobKind) pace.RateLimit {
 	load := t.currentLoad()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return pace.RateLimitFor(load, job, t.mu.debts.MarkJobActive(run.Now(), job))
+	return pace.RateLimitFor(load, job, t.mu.debts.MarkJobActive(time.Now(), job))
 }
 
 func (t *Throttle) currentLoad() pace.NodeLoad {
@@ -30,7 +29,7 @@ func (t *Throttle) currentLoad() pace.NodeLoad {
 		load.Cores, load.IdleCores = t.cores.Read()
 		load.CoreDelay = t.cores.SchedulingDelay()
 	}
-	now := run.Now()
+	now := time.Now()
 	load.ReadDelay = t.Reads.recentReadLatency(now)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -60,7 +59,7 @@ func (t *Throttle) PauseDurationAfterWork(job pace.JobKind, worked time.Duration
 func (t *Throttle) schedulePause(job pace.JobKind, grant pace.RateLimit, worked time.Duration) (requiredPause time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.mu.debts.SchedulePause(run.Now(), job, grant, worked)
+	return t.mu.debts.SchedulePause(time.Now(), job, grant, worked)
 }
 
 // ChargeWrittenBytes records the bytes that a job has written to the WAL, and returns how long the job must wait
@@ -69,7 +68,7 @@ func (t *Throttle) ChargeWrittenBytes(job pace.JobKind, bytes int) (requiredPaus
 	rate := float64(t.AllowedPace(job).LogRate)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := run.Now()
+	now := time.Now()
 	drained := now.Sub(t.mu.chargedAt).Seconds() * t.mu.drainRate
 	t.mu.bucketBytes = max(t.mu.bucketBytes-drained, 0) + float64(bytes)
 	t.mu.chargedAt = now

@@ -63,7 +63,7 @@ type Throttle struct {
 func (t *Throttle) Init(cores *run.IdleMeter) {
 	t.cores = cores
 	t.mu.countReads = func() uint64 { return 0 }
-	t.mu.sampledAt = run.Now()
+	t.mu.sampledAt = time.Now()
 	t.mu.state = newWALRateLimiter(backgroundRate, backgroundBurst)
 }
 
@@ -76,7 +76,7 @@ func (t *Throttle) SetReadCounter(count func() uint64) {
 
 // IsBusyWithClients reports whether clients have written in the last few seconds, or are reading at a significant rate.
 func (t *Throttle) IsBusyWithClients() bool {
-	now := run.Now()
+	now := time.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.collectWriteStatsLocked(now)

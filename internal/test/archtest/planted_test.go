@@ -81,13 +81,15 @@ func TestPlantedBans(t *testing.T) {
 		name, text string
 		want       int
 	}{
-		{"lsm/tree.go", `import "time"; var now = time.Now`, 1},
-		{"lsm/tree.go", `import "time"; func f(t time.Time) time.Duration { return time.Since(t) }`, 1},
-		{"lsm/tree.go", `import clock "time"; func f() { clock.Now() }`, 1},
-		{"lsm/tree.go", `import . "time"; func f() { Now() }`, 1},
-		{"lsm/tree.go", `import "time"; func f() { time.AfterFunc(time.Second, nil).Stop() }`, 0},
-		{"lsm/tree.go", `import _ "time"; func f(time T) { time.Now() }`, 1}, // the blank import itself
-		{"lsm/tree.go", `import "time"; var _ time.Time; func f(time T) { time.Now() }`, 0},
+		{"gossip/state.go", `import "time"; var now = time.Now`, 1},
+		{"gossip/state.go", `import "time"; func f(t time.Time) time.Duration { return time.Since(t) }`, 1},
+		{"gossip/state.go", `import clock "time"; func f() { clock.Now() }`, 1},
+		{"gossip/state.go", `import . "time"; func f() { Now() }`, 1},
+		{"gossip/state.go", `import "time"; func f() { time.AfterFunc(time.Second, nil).Stop() }`, 0},
+		{"gossip/state.go", `import _ "time"; func f(time T) { time.Now() }`, 1}, // the blank import itself
+		{"gossip/state.go", `import "time"; var _ time.Time; func f(time T) { time.Now() }`, 0},
+		{"internal/paxos/ballot.go", `import "time"; var now = time.Now`, 1},
+		{"lsm/tree.go", `import "time"; var now = time.Now`, 0},
 		{"ring/arc.go", `import "math/rand/v2"; func f() int { return rand.IntN(3) }`, 1},
 		{"ring/arc.go", `import "math/rand/v2"; func f(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 1)) }`, 0},
 		{"node.go", `import "crypto/rand"; func f(b []byte) { rand.Read(b) }`, 1},
@@ -117,7 +119,7 @@ func TestPlantedBans(t *testing.T) {
 func TestPlantedPermit(t *testing.T) {
 	permits["planted.go"] = permit{[]string{"os"}, "for this test"}
 	t.Cleanup(func() { delete(permits, "planted.go") })
-	text := `package p; import ("os"; "time"); func f() { os.Exit(1); time.Now() }`
+	text := `package p; import ("net"; "os"); func f() { os.Exit(1); net.Dial("tcp", "") }`
 
 	used := map[string]bool{}
 	require.Len(t, checkBans(parse(t, "planted.go", text), used), 1)
