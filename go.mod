@@ -15,4 +15,4 @@ require (
 	pgregory.net/rapid v1.3.0
 )
 
-require github.com/bits-and-blooms/bitset v1.24.4 // indirect
+require github.com/bits-and-blooms/bitset v1.30.3 // indirect

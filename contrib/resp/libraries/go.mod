@@ -3,7 +3,7 @@ module example.com/kvstore/contrib/resp/libraries
 go 1.27.0
 
 require (
-	github.com/bits-and-blooms/bitset v1.24.4 // indirect
+	github.com/bits-and-blooms/bitset v1.30.3 // indirect
 	github.com/bits-and-blooms/bloom/v3 v3.7.3 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/gorilla/securecookie v1.1.2 // indirect
