@@ -204,6 +204,23 @@ func EncodedDots(encodedSet []byte) (oldest, newest Dot, err error) {
 	return oldest, newest, nil
 }
 
+// EncodedHasExpiredSibling reports whether the deadline of any sibling in an encoded Set has passed at nowMillis. It
+// does not allocate. It stops at the first corrupt sibling.
+func EncodedHasExpiredSibling(encodedSet []byte, nowMillis int64) bool {
+	if _, deadline, valueAt := parseSingleWrite(encodedSet); valueAt > 0 {
+		return deadline != 0 && deadline <= nowMillis
+	}
+	r := reader{b: encodedSet}
+	actors, _ := r.readHistoryHeader()
+	r.take(actors * dotBytes)
+	for range r.readCount(MaxSiblings, minSiblingBytes) {
+		if deadline := r.readSibling(Dot{}).Deadline; deadline != 0 && deadline <= nowMillis {
+			return true
+		}
+	}
+	return false
+}
+
 // decodeLastWriterWinsSet decodes a set that holds a single last-writer-wins write, without allocating. It returns false if b
 // is anything else.
 func decodeLastWriterWinsSet(b []byte) (Sibling, bool) {

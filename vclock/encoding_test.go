@@ -202,3 +202,22 @@ func FuzzDecode(f *testing.F) {
 		require.Equal(t, AppendSet(nil, j), e)
 	})
 }
+
+func TestEncodedHasExpiredSibling(t *testing.T) {
+	for _, deadlines := range [][]int64{{0}, {1000}, {-1000}, {0, 0}, {0, 1000}, {2000, 1000, 0}, {0, -1000}} {
+		var set Set
+		for i, deadline := range deadlines {
+			set = set.Write(History{}, Sibling{Dot: Dot{Stamp: uint64(i + 1), Actor: uint64(i + 1)}, Value: []byte("v"), Deadline: deadline})
+		}
+		encoded := AppendSet(nil, set)
+		for _, now := range []int64{999, 1000, 2000} {
+			want := false
+			for _, deadline := range deadlines {
+				want = want || (deadline != 0 && deadline <= now)
+			}
+			require.Equal(t, want, EncodedHasExpiredSibling(encoded, now), "deadlines %v at %d", deadlines, now)
+		}
+		require.Zero(t, testing.AllocsPerRun(1, func() { EncodedHasExpiredSibling(encoded, 999) }))
+	}
+	require.False(t, EncodedHasExpiredSibling([]byte("corrupt"), 1000))
+}

@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
 
@@ -42,4 +43,15 @@ func TestExpiryBesideADeleteChangesTheKey(t *testing.T) {
 	seen := vclock.Version{Past: set.History}
 	require.True(t, isCurrentVersion(seen, set, siblings.LiveValues(set, time.UnixMilli(999))))
 	require.False(t, isCurrentVersion(seen, set, siblings.LiveValues(set, time.UnixMilli(1000))))
+}
+
+// A Strong read has not deleted a value that expires just after it, and so must still show the value.
+func TestStrongReadShowsAValueThatHasExpiredSince(t *testing.T) {
+	got := GetResult{Record: replica.Record{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: []byte("v"), Deadline: 1000}}
+	got.setTime(Strong, time.UnixMilli(500))
+	require.EqualValues(t, 500, got.AsOfMillis)
+	got.setTime(Strong, time.UnixMilli(2000))
+	require.EqualValues(t, 999, got.AsOfMillis)
+	got.setTime(Quorum, time.UnixMilli(2000))
+	require.EqualValues(t, 2000, got.AsOfMillis)
 }

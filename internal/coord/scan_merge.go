@@ -15,7 +15,7 @@ import (
 type ScannedRecord struct {
 	Key string
 	replica.Record
-	// AsOfMillis is the Unix time by which to check the record's expiry, or 0 for the current time.
+	// AsOfMillis is the Unix time by which the caller must check the record's expiry.
 	AsOfMillis int64
 }
 
