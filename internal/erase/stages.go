@@ -194,5 +194,5 @@ func (j *localErasureJob) rewriteFiles(cutoffTimestamp uint64) error {
 // cutoffTimestamp can lie in the future, and using it alone would erase unexpired values.
 func (j *localErasureJob) latestErasableExpiry(cutoffTimestamp uint64) time.Time {
 	e := j.eraser
-	return run.Earlier(vclock.StampTime(cutoffTimestamp), e.cluster.NowForExpiry().Add(-e.life.MaxClockOffset))
+	return run.Earlier(vclock.StampTime(cutoffTimestamp), e.cluster.Time().Add(-e.life.MaxClockOffset))
 }

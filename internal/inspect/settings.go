@@ -32,7 +32,7 @@ type settingsReport struct {
 
 // AnnounceSettings makes this node's settings available to the other members.
 func (in *Inspector) AnnounceSettings(s Settings, isProxy, lacksVolume bool) {
-	text, _ := json.Marshal(settingsReport{in.cluster.NowForExpiry(), s, isProxy, lacksVolume}) // cannot fail for this type
+	text, _ := json.Marshal(settingsReport{in.cluster.Time(), s, isProxy, lacksVolume}) // cannot fail for this type
 	in.AnnounceService(settingsService, string(text))
 }
 
@@ -57,7 +57,7 @@ func (in *Inspector) FetchProfiles(ctx context.Context, v *cluster.View) *Profil
 	if err != nil {
 		return nil
 	}
-	p := &Profiles{selfID: in.store.Self.ID, now: in.cluster.NowForExpiry(), reports: map[string]settingsReport{}, isQuiet: isQuiet}
+	p := &Profiles{selfID: in.store.Self.ID, now: in.cluster.Time(), reports: map[string]settingsReport{}, isQuiet: isQuiet}
 	for id, text := range reply {
 		var r settingsReport
 		if json.Unmarshal([]byte(text), &r) != nil {

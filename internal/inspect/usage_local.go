@@ -53,7 +53,7 @@ func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (pa
 	defer in.usageReaders.Unlock()
 	// Shorten the scan if the request has waited long for its turn, so that the reply still meets the deadline.
 	q.Time = min(q.Time, time.Until(deadline)/2)
-	r := localKeyCounter{q, in.store.Engine(), in.store.Place().Ring, in.cluster.NowForExpiry()}
+	r := localKeyCounter{q, in.store.Engine(), in.store.Place().Ring, in.cluster.Time()}
 	var moveChecks []func() error
 	for _, p := range q.Partitions {
 		if p >= r.ring.Partitions() {
