@@ -21,7 +21,8 @@ type idleConns struct {
 	maxFiles int // 0 means no limit
 	mu       struct {
 		sync.Mutex
-		byAge    list.List // of net.Conn, the oldest first
+		byAge list.List // of net.Conn, the oldest first
+		// elements has a nil entry for a connection with a running request.
 		elements map[net.Conn]*list.Element
 	}
 }
@@ -37,7 +38,7 @@ func (l *idleConns) track(c net.Conn, state http.ConnState) {
 	if l.maxFiles == 0 {
 		return
 	}
-	l.update(c, state == http.StateNew || state == http.StateIdle)
+	l.update(c, state)
 	reserve := l.maxFiles / reserveDivisor
 	// The system hands out the lowest free descriptor, so all below that of a new connection are in use.
 	if state != http.StateNew || descriptorOf(c) < l.maxFiles-reserve {
@@ -49,15 +50,21 @@ func (l *idleConns) track(c net.Conn, state http.ConnState) {
 	}
 }
 
-func (l *idleConns) update(c net.Conn, isIdle bool) {
+func (l *idleConns) update(c net.Conn, state http.ConnState) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if e := l.mu.elements[c]; e != nil {
+	e, isOpen := l.mu.elements[c]
+	if e != nil {
 		l.mu.byAge.Remove(e)
-		delete(l.mu.elements, c)
 	}
-	if isIdle {
+	switch {
+	case state == http.StateNew, isOpen && state == http.StateIdle:
 		l.mu.elements[c] = l.mu.byAge.PushBack(c)
+	case isOpen && state == http.StateActive:
+		l.mu.elements[c] = nil
+	default:
+		// A hijacked connection stays forgotten. Package h2c reports when it is idle, but not when it closes.
+		delete(l.mu.elements, c)
 	}
 }
 
