@@ -30,6 +30,9 @@ import (
 // metadata service is never queried; to use it, pass your own client to New. An unusable setting, such as a missing
 // profile, is ignored. It is reported to the default slog logger, and in the error of each failed request.
 //
+// The endpoint comes from the URL, $AWS_ENDPOINT_URL_S3, $AWS_ENDPOINT_URL or the profile, in that order. The region
+// comes from the URL, the name of an Amazon endpoint, $AWS_REGION or $AWS_DEFAULT_REGION.
+//
 // An endpoint without a scheme uses TLS, unless it is a loopback address. If neither the URL nor the environment
 // sets the region, Amazon S3 is asked for the bucket's region. For other servers, the region defaults to the
 // profile's region or us-east-1. Amazon's dual-stack hosts are used only if the endpoint names such a host, or
