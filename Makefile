@@ -4,7 +4,7 @@
 
 # Runs the CI steps that find the most bugs. Use it before a commit.
 check:
-	CI_WHOLE=1 bash .ci/run format vet staticcheck imports race fuzz simulation thorough
+	KVTEST_SIZE=full bash .ci/run format vet staticcheck imports race fuzz simulation thorough
 
 # Runs the quick and the whole-system tests with the invariant checks turned on.
 test:
@@ -20,11 +20,11 @@ race:
 
 # Runs all fuzz targets on new inputs. FUZZ_SECONDS=600 make fuzz divides ten minutes among them.
 fuzz:
-	CI_WHOLE=1 bash .ci/run fuzz
+	KVTEST_SIZE=full bash .ci/run fuzz
 
 # SEEDS=10000 make sim runs more simulated clusters.
 sim:
-	CI_WHOLE=1 bash .ci/run simulation
+	KVTEST_SIZE=full bash .ci/run simulation
 
 # Runs all simulations with new seeds until interrupted. Failures are saved in hunt/.
 hunt:
@@ -44,7 +44,7 @@ stress:
 
 # Tests every crash point of the engine, and runs the state searches and the rolling upgrade.
 thorough:
-	CI_WHOLE=1 bash .ci/run thorough
+	KVTEST_SIZE=full bash .ci/run thorough
 
 # Runs the demo and tests under Wine, on arm64 under qemu, and on 386. ONLY="windows ./lsm/..." selects a subset.
 .PHONY: elsewhere
@@ -66,17 +66,17 @@ bench-engine:
 # takes hours, and reports what it ran and what the machine could not run. It starts with the checks that CI shortens:
 # cross-builds, a trial release, the demo, guided fuzzing, and the long tests under the race detector.
 torture:
-	CI_WHOLE=1 DEMO_FILES=0 bash .ci/run crossbuild release demo fuzz
-	go test -race -count=1 -timeout 2h -run . ./lsm/...
-	go test -race -short -tags=invariants -count=1 -timeout 2h -run . ./...
+	KVTEST_SIZE=torture DEMO_FILES=0 bash .ci/run crossbuild release demo fuzz
+	KVTEST_SIZE=full go test -race -count=1 -timeout 2h ./lsm/...
+	KVTEST_SIZE=full go test -race -tags=invariants -count=1 -timeout 2h ./...
 	go test -C cmd/kvctl -race -count=1 ./...
-	go test -C contrib/resp -race -short -tags=invariants -count=1 ./...
-	KVSTORE_TORTURE=1 bash .ci/run deploy power
-	KVSTORE_TORTURE=1 go test -C cmd/kvctl -count=1 -timeout 1h -v -run TestPlatform . -handover 1000
-	KVSTORE_TORTURE=1 go test -C bench -tags peers,dragonboat -count=1 -p 1 ./...
+	go test -C contrib/resp -race -tags=invariants -count=1 ./...
+	KVTEST_SIZE=torture bash .ci/run deploy power
+	KVTEST_SIZE=torture go test -C cmd/kvctl -count=1 -timeout 1h -v -run TestPlatform . -handover 1000
+	KVTEST_SIZE=torture go test -C bench -tags peers,dragonboat -count=1 -p 1 ./...
 	go test -C contrib/resp -count=1 -timeout 2h -v -run TestGeneratedScripts . -scripts 100000
-	KVSTORE_TORTURE=1 go test -C contrib/resp -tags=invariants -count=1 -timeout 2h -v ./internal/defaults
-	KVSTORE_TORTURE=1 go test -v -tags=invariants -count=1 -timeout 24h ./...
+	KVTEST_SIZE=torture go test -C contrib/resp -tags=invariants -count=1 -timeout 2h -v ./internal/defaults
+	KVTEST_SIZE=torture go test -v -tags=invariants -count=1 -timeout 24h ./...
 
 cover:
 	go test -tags=system -coverpkg=./... -coverprofile=cover.out ./...

@@ -2,9 +2,9 @@
 # all of them.
 
 # files_changed reports whether a file that matches the git pathspecs $@ differs from the last release. Everything
-# counts as changed with CI_WHOLE, and in a clone without history.
+# counts as changed at the sizes full and torture, and in a clone without history.
 files_changed() {
-	[[ -z $CI_WHOLE ]] || return 0
+	[[ $run_size == quick ]] || return 0
 	git diff --quiet "$(tools/released.sh --commit)" -- "$@" 2>/dev/null || return 0
 	[[ -n $(git ls-files --others --exclude-standard -- "$@") ]]
 }

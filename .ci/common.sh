@@ -1,7 +1,7 @@
 # Settings and functions shared by the CI steps.
 
 # The invariants tag lets tests disable safety rules, and makes any access to freed memory crash. The race and
-# simulation steps use it, as does fuzz with CI_WHOLE. Other steps build without it, like a user's program.
+# simulation steps use it, as does fuzz for new inputs. Other steps build without it, like a user's program.
 tags=-tags=invariants
 
 # These tags add the other databases to the benchmarks. CI only analyses that code, and `make torture` runs it.
@@ -39,6 +39,9 @@ cores=$(getconf _NPROCESSORS_ONLN)
 if command -v nproc >/dev/null; then
 	cores=$(nproc) # nproc counts only the cores that this process may use.
 fi
+
+# This command calls a function of these scripts in a new process.
+call=(env KVTEST_SIZE="$run_size" bash .ci/run --call)
 
 # show prints a command and runs it.
 show() {
@@ -88,7 +91,7 @@ tagged() {
 # on_all_cores calls the function $1 once per input line, with the line's words as arguments. It runs one call per
 # core at a time. It fails if any call fails or the input is empty.
 on_all_cores() {
-	grep . | xargs -L 1 -P "$cores" bash .ci/run --call "$1"
+	grep . | xargs -L 1 -P "$cores" "${call[@]}" "$1"
 }
 
 # make_work sets $work to a temporary directory that is removed when the step ends.

@@ -37,7 +37,7 @@ run_steps() {
 			limit=(timeout --kill-after=10 "$((CI_BUDGET > SECONDS ? CI_BUDGET - SECONDS : 1))")
 		fi
 		printf '\n== %s\n' "$step"
-		{ time nice -n "$1" "${limit[@]}" bash .ci/run --call "step_$step" </dev/null 2>&1 | tee "$work/$step" || status=$?; } 2>"$work/$step.time"
+		{ time nice -n "$1" "${limit[@]}" "${call[@]}" "step_$step" </dev/null 2>&1 | tee "$work/$step" || status=$?; } 2>"$work/$step.time"
 		if ((status == 0)); then
 			echo "-- $step: ok, $(<"$work/$step.time")"
 			touch "$work/$step.ok"

@@ -29,9 +29,7 @@ func TestSimStandbyWithoutAVolumeIsSkipped(t *testing.T) {
 // scaleOntoStandbys runs seven members. configure must make the fifth unable to take data.
 func scaleOntoStandbys(t *testing.T, configure func(int, *kvstore.Options)) {
 	effort.SkipInQuickRun(t)
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
+	effort.SkipInRaceRun(t)
 	policy := Policy{Max: 5, Calls: Band{1, 3}, Interval: time.Second, GrowAfter: 3 * time.Second, ShrinkAfter: 5 * time.Second, CoolDown: 3 * time.Second}
 	kvtest.Run(t, 1, &kvtest.Options{Nodes: 7, Configure: func(i int, o *kvstore.Options) {
 		o.Owners, o.Partitions, o.Expect, o.Seeds = 3, 16, 3, []string{"n0:1", "n1:1", "n2:1"}

@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -66,9 +67,7 @@ type call struct {
 
 // inWorld runs a scenario on a cluster with some data. No scaler runs yet.
 func inWorld(t *testing.T, seed uint64, nodes int, scenario func(w *world)) {
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
+	effort.SkipInRaceRun(t)
 	w := &world{}
 	w.policy = Policy{Max: 4, Calls: Band{1, 3}, Interval: time.Second, GrowAfter: 4 * time.Second, ShrinkAfter: 8 * time.Second,
 		CoolDown: 6 * time.Second, Timeout: 30 * time.Second, Logger: slog.New(slog.NewTextHandler(w, nil))}

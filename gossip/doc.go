@@ -74,7 +74,7 @@
 // The crash among 1,000 members was simulated at 10 % message loss, with heartbeats up to half a minute old. In
 // that run, each node first withdrew one early suspicion. Other simulations gave these results:
 //   - At 10 % loss, no member was suspected or declared dead among 100 members in an hour. The same held in a run
-//     with 1,000 members, which KVSTORE_TORTURE enables.
+//     with 1,000 members, which KVTEST_SIZE=torture enables.
 //   - At 10 % loss, an update reached 100 members in 2.6 rounds, and 1,000 members in 4 rounds.
 //   - Starting from one seed, 100 members found each other in 4 s.
 //   - After a network partition healed, 40 members found each other again in 1.3 s.

@@ -25,7 +25,7 @@ func (w *world) tally() tally {
 }
 
 // At 10 % loss nobody is declared dead: of 100 nodes for five minutes, under
-// KVSTORE_THOROUGH for an hour, in torture of 1,000.
+// KVTEST_SIZE=full for an hour, in torture of 1,000.
 func TestNoFalseDeaths(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	count, span := effort.ChooseByLevel(100, 100, 1000), effort.ChooseByLevel(5*time.Minute, 15*time.Minute, time.Hour)

@@ -38,7 +38,7 @@ func TestCluster(t *testing.T) {
 		}
 		t.Log("done at", c.Now(), c.Trace())
 		idle := time.Hour
-		if testing.Short() {
+		if effort.IsRaceRun() {
 			idle = 3 * time.Minute
 		}
 		time.Sleep(idle)

@@ -41,7 +41,7 @@ func TestSeedFlags(t *testing.T) {
 		{"seeds", "-seeds a:1 -kvtest.seed 5", `ran [5] with "a:1" and 4 arguments`},
 	} {
 		child := exec.Command(os.Args[0], append([]string{"-test.run=^TestSeedFlags$"}, strings.Fields(c.args)...)...)
-		child.Env = append(os.Environ(), flagsChild+"="+c.own, "KVSTORE_TORTURE=")
+		child.Env = append(os.Environ(), flagsChild+"="+c.own, "KVTEST_SIZE=")
 		out, err := child.CombinedOutput()
 		require.NoError(t, err, "%s", out)
 		require.Contains(t, string(out), c.want)

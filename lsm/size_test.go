@@ -12,8 +12,7 @@ var torture = effort.IsTortureRun()
 // thorough enables the versions of the tests that CI runs.
 var thorough = effort.IsThoroughRun()
 
-// sized selects the size of a test. It returns its first argument under KVSTORE_TORTURE, its second under
-// KVSTORE_THOROUGH, and its third otherwise.
+// sized returns its first argument in a torture run, its second in a thorough run, and its third otherwise.
 func sized[N int | int64 | uint64 | bool](all, many, few N) N {
 	switch {
 	case torture:
@@ -25,10 +24,8 @@ func sized[N int | int64 | uint64 | bool](all, many, few N) N {
 }
 
 // sweep marks a test in which one caller takes the same steps on many damaged, full or crashed
-// disks. The repetition shows the race detector little, so -race -short leaves it out.
+// disks. The repetition shows the race detector little, so CI's step race leaves it out.
 func sweep(t *testing.T) {
 	t.Helper()
-	if raceEnabled && testing.Short() {
-		t.Skip("a sweep; runs without -race or without -short")
-	}
+	effort.SkipInRaceRun(t)
 }

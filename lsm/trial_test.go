@@ -31,7 +31,7 @@ var (
 )
 
 // TestOracle compares trees with a map under 50 sets of options: 50,000 random
-// operations, 500,000 under KVSTORE_THOROUGH and ten million in torture.
+// operations, 500,000 under KVTEST_SIZE=full and ten million in torture.
 func TestOracle(t *testing.T) {
 	const sets = 50
 	ops := sized(200_000, 4_000, 1_000)

@@ -41,7 +41,7 @@
 //	16 + Σ(l<D) E(l)·34 + E(D)·(2 + (1 + n/4^D)·(8+w)) + 36·requests
 //
 // That is about k·(34·(D - log4 k) + 70). TestFigures measures the following for n = 1,000,000, where D = 9 and
-// w = 6. The rows in which more than 1% of the records differ need KVSTORE_TORTURE=1.
+// w = 6. The rows in which more than 1% of the records differ need KVTEST_SIZE=torture.
 //
 //	differ      requests       bytes   a difference
 //	      0            0          16

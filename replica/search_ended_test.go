@@ -309,10 +309,10 @@ func (n *endedState) end() {
 
 // TestSearchEnded: in no state does an owner of a counter show a count twice, or not at all,
 // that it has heard of, though owners take over what ended actors have counted; and each
-// rule is needed for that. Two owners, under KVSTORE_TORTURE=1 three.
+// rule is needed for that. Two owners, under KVTEST_SIZE=torture three.
 func TestSearchEnded(t *testing.T) {
 	if !effort.IsTortureRun() {
-		t.Skip("half a minute; runs with KVSTORE_TORTURE=1")
+		t.Skip("half a minute; runs with KVTEST_SIZE=torture")
 	}
 	for _, tt := range []struct {
 		name                            string

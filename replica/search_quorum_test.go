@@ -325,7 +325,7 @@ func (s *quorumSearch) finish(n quorumState, k int, stamp uint8) {
 
 // TestSearchQuorum: in no state of two writes under any stamps, and two reads, does a
 // quorum read miss what was acknowledged or read before (I4), nor give a write that an
-// acknowledged one followed; and each rule is needed for that. Under KVSTORE_TORTURE=1
+// acknowledged one followed; and each rule is needed for that. Under KVTEST_SIZE=torture
 // there is a stamp more to stamp a write again with.
 func TestSearchQuorum(t *testing.T) {
 	for _, tt := range []struct {

@@ -117,7 +117,7 @@ func (s *walk[S]) add(n S) {
 func longSearch(t *testing.T) {
 	t.Helper()
 	if !effort.IsThoroughRun() {
-		t.Skip("a long search; runs with KVSTORE_THOROUGH=1")
+		t.Skip("a long search; runs with KVTEST_SIZE=full, without -race and the tag invariants")
 	}
 }
 
@@ -570,7 +570,7 @@ func (s *search) round(at searchState) {
 // TestSearchDamage: nor when an owner loses data and recovers, or hints count; nothing that
 // was acknowledged is lost, nothing deleted comes back, and all agree at rest (I1, I3, I5).
 // A put and a delete, a round, and beside damage a read that repairs. Under
-// KVSTORE_TORTURE=1 any owner may lose data, else the first.
+// KVTEST_SIZE=torture any owner may lose data, else the first.
 func TestSearchDamage(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	for _, tt := range []struct {
@@ -606,7 +606,7 @@ func TestSearchDamage(t *testing.T) {
 // TestSearchHorizon: in no state of one key does a quorum read miss what was
 // acknowledged or read before, or give what was deleted, and each rule is needed for
 // that (I4, I5). A put and a delete, a round and two reads; or a put, a delete and a put,
-// which survives, two rounds and a read, under KVSTORE_TORTURE=1 two.
+// which survives, two rounds and a read, under KVTEST_SIZE=torture two.
 func TestSearchHorizon(t *testing.T) {
 	for _, tt := range []struct {
 		name                  string

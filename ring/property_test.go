@@ -203,7 +203,7 @@ func TestDataCentres(t *testing.T) {
 	})
 }
 
-// How often a join moves replicas between old nodes (go test -v -run JoinStrays).
+// How often a join moves replicas between old nodes (KVTEST_SIZE=full go test -v -run JoinStrays).
 func TestJoinStrays(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	for zones := 1; zones <= 5; zones++ {

@@ -10,7 +10,8 @@
 # It needs linux/amd64 with user namespaces (Linux 6.7 for the arm64 run), and these Debian 12 packages:
 #   apt-get install --no-install-recommends wine64 binutils-mingw-w64-x86-64 qemu-user-static iproute2 jq
 #
-# Environment variables: ELSEWHERE_FLAGS (extra go test flags, such as -run) and DEMO_FILES (default 2000).
+# Environment variables: ELSEWHERE_FLAGS (extra go test flags, such as -run), KVTEST_SIZE (default: full with -run, so
+# that it can name long tests, and otherwise quick) and DEMO_FILES (default 2000).
 set -euo pipefail
 self=$(realpath "${BASH_SOURCE[0]}")
 cd "$(dirname "$self")/.."
@@ -92,6 +93,7 @@ run_tests() {
 		older_removal >"$work/overlay.json" || return
 		flags=(-exec "$wine" -overlay "$work/overlay.json" -ldflags='-w -checklinkname=0')
 	fi
+	[[ ${ELSEWHERE_FLAGS-} != *-run* ]] || export KVTEST_SIZE=${KVTEST_SIZE:-full}
 	read -ra more <<<"${ELSEWHERE_FLAGS-}"
 	go test -tags=system -json -trimpath -vet=off -count=1 -timeout 2h "${flags[@]}" "${more[@]}" "${packages[@]}" | report
 }

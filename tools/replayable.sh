@@ -150,4 +150,6 @@ for argument; do
 	fi
 	arguments+=("$argument")
 done
+# The size full runs the long tests too. With the tag invariants it keeps the small inputs.
+export KVTEST_SIZE=${KVTEST_SIZE:-full}
 exec go test -overlay="$copies/overlay.json" -tags=invariants,replayable -vet=off "${arguments[@]}"

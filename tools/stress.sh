@@ -7,7 +7,8 @@
 #   PKG         directories in any module, such as "./lsm ./contrib/...", or "all" (default: the changed packages)
 #   BASE        the branch or commit since which changes count (default: main). Without changes, the last commit counts.
 #   COUNT       runs of each package (default: 100)
-#   RUN         a pattern for the names of tests. Like "go test -run", it also enables long tests.
+#   RUN         a pattern for the names of tests
+#   KVTEST_SIZE the size of the tests (default: full with RUN, so that it can name long tests, and otherwise quick)
 #   JOBS        runs at a time (default: two per core)
 #   BUSY        processes that only keep the CPU busy (default: one per core)
 #   TIMEOUT     time limit of one run (default: 30m)
@@ -19,6 +20,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 : "${PKG:=}" "${BASE:=}" "${COUNT:=100}" "${RUN:=}" "${JOBS:=$((2 * cores))}" "${BUSY:=$cores}"
 : "${TIMEOUT:=30m}" "${STRESS_DIR:=stress}"
+[[ -z $RUN ]] || export KVTEST_SIZE=${KVTEST_SIZE:-full}
 
 # A -tags flag replaces the one in GOFLAGS, so the tag of the whole-system tests is added to the user's tags.
 tags=-tags=system
@@ -84,7 +86,7 @@ run_once() {
 	local name log seed=$((RANDOM << 15 | RANDOM)) threads=$((2 << $2 % 3))
 	name=$(name_of "$1")
 	log=$work/$name-$2-$seed.log
-	echo "GOMAXPROCS=$threads go test -C $1 $tags -count=1 -shuffle=$seed${RUN:+ -run '$RUN'}" >"$log"
+	echo "${KVTEST_SIZE:+KVTEST_SIZE=$KVTEST_SIZE }GOMAXPROCS=$threads go test -C $1 $tags -count=1 -shuffle=$seed${RUN:+ -run '$RUN'}" >"$log"
 	if ! (cd "$1" && GOMAXPROCS=$threads exec "$work/$name.test" -test.paniconexit0 -test.shuffle="$seed" \
 		-test.timeout="$TIMEOUT" ${RUN:+"-test.run=$RUN"}) >>"$log" 2>&1; then
 		mkdir -p "$STRESS_DIR"

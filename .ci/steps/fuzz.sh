@@ -1,8 +1,8 @@
 # A short run of every fuzz target.
 
 # step_fuzz runs every fuzz target on one core, to go a little beyond the committed inputs that `go test` runs. Every
-# run tries the same mutations, so that an unrelated change cannot fail. CI_WHOLE tries new inputs instead, with the
-# invariants tag and coverage guidance. Compiling for those takes longer than all the short runs together.
+# run tries the same mutations, so that an unrelated change cannot fail. The larger sizes try new inputs instead, with
+# the invariants tag and coverage guidance. Compiling for those takes longer than all the short runs together.
 step_fuzz() {
 	local packages package counters flags seconds
 	packages=$(packages_with '^func Fuzz' $CI_ONLY)
@@ -12,12 +12,12 @@ step_fuzz() {
 		return
 	fi
 	make_work
-	[[ $CI_WHOLE ]] || write_fuzz_overlay
+	[[ $run_size != quick ]] || write_fuzz_overlay
 	# Instrument only the target's package and its subpackages, because -fuzz would recompile all of its imports.
 	# Disabling inlining (-l) saves more compile time than it costs in these short runs.
 	counters='-gcflags=./...=-d=libfuzzer -l -dwarf=false'
 	for package in $packages; do
-		if [[ -z $CI_WHOLE ]]; then
+		if [[ $run_size == quick ]]; then
 			flags=(-overlay="$work/overlay.json")
 		elif [[ $package == ./cmd/* || $package == ./contrib/* ]]; then
 			flags=("$counters") # For these modules, the store is already compiled without the tag.
@@ -56,11 +56,11 @@ fuzz_inputs() {
 	esac
 }
 
-# fuzz runs the target $2 of the package $1 on the seed's inputs, or with CI_WHOLE for $3 seconds.
+# fuzz runs the target $2 of the package $1 on the seed's inputs, or on new inputs for $3 seconds.
 fuzz() {
 	local log cache limit
 	cd "$1"
-	if [[ $CI_WHOLE ]]; then
+	if [[ $run_size != quick ]]; then
 		limit=$3s
 		cache=$(go env GOCACHE)/fuzz/$(go list)
 	else

@@ -80,7 +80,8 @@ step_s3() {
 # step_deploy tests the files in deploy and the commands in docs/deploying.md, with nodes in network namespaces. It needs
 # root. Compose and a Kubernetes API server come from conda-forge.
 step_deploy() {
-	local sudo= tools=${XDG_CACHE_HOME:-$HOME/.cache}/kvstore-deploy-tools
+	local sudo= verbose= tools=${XDG_CACHE_HOME:-$HOME/.cache}/kvstore-deploy-tools
+	[[ $run_size != torture ]] || verbose=-v
 	((EUID == 0)) || sudo=sudo
 	if ! $sudo sh -c 'for name in ip openssl curl systemd-analyze; do command -v $name || exit; done' >/dev/null; then
 		show $sudo apt-get update -qq
@@ -94,10 +95,10 @@ step_deploy() {
 		show micromamba create -q -y -p "$tools" -c conda-forge docker-compose kubernetes-server kubernetes-client etcd
 		touch "$tools/complete"
 	fi
-	# The tests mostly wait, so many run in parallel. KVSTORE_TORTURE adds the remaining scenarios for the shop example.
+	# The tests mostly wait, so many run in parallel. The size torture adds the remaining scenarios for the shop example.
 	# Pods have real-time deadlines and request CPU, so this step gets priority over concurrent steps.
-	show $sudo nice -n -10 env PATH="$tools/bin:$PATH:/usr/sbin:/sbin" KVSTORE_DEPLOY=1 KVSTORE_TORTURE="${KVSTORE_TORTURE-}" \
-		go test -tags=system ${KVSTORE_TORTURE:+-v} -vet=off -count=1 -parallel 10 -timeout 30m ./deploy/test
+	show $sudo nice -n -10 env PATH="$tools/bin:$PATH:/usr/sbin:/sbin" KVSTORE_DEPLOY=1 KVTEST_SIZE="$run_size" \
+		go test -tags=system $verbose -vet=off -count=1 -parallel 10 -timeout 30m ./deploy/test
 }
 
 # step_power simulates power cuts on ext4, XFS and btrfs. It needs root, /dev/fuse and loop devices. A test that lacks
@@ -111,11 +112,11 @@ step_power() {
 		show $sudo apt-get update -qq || true
 		show $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends e2fsprogs xfsprogs btrfs-progs || true
 	fi
-	[[ -z "${KVSTORE_TORTURE-}" ]] || timeout=4h
+	[[ $run_size != torture ]] || timeout=4h
 	make_work
 	show go test -c -vet=off -o "$work/power.test" ./internal/test/power
 	[[ -e $work/power.test ]] || return 0 # The tests exist only on Linux.
-	show $sudo env PATH="$path" KVSTORE_POWER=1 KVSTORE_TORTURE="${KVSTORE_TORTURE-}" "$work/power.test" -test.v -test.timeout="$timeout"
+	show $sudo env PATH="$path" KVSTORE_POWER=1 KVTEST_SIZE="$run_size" "$work/power.test" -test.v -test.timeout="$timeout"
 }
 
 # The demo kills a process under load and exits non-zero when a write was lost.

@@ -19,11 +19,11 @@ unraced_packages+='|internal/backup/archiver/integration'
 concurrent_code='^[[:space:]]+go [[:alpha:]]|\.Go\(|^package integration_test$'
 concurrent_code+='|^(import|[[:space:]]).*"(sync|sync/atomic|testing/synctest)"$'
 
-# step_race runs the race detector on packages whose code or tests start goroutines or share memory. -short skips the
-# simulations, which have their own step, and lsm's exhaustive sweeps. The tests of contrib/resp/internal/script start
-# no goroutines, but the tests of contrib/resp use its cache concurrently.
+# step_race runs the race detector on packages whose code or tests start goroutines or share memory. The simulations have
+# their own step. They and lsm's exhaustive sweeps skip themselves in this build, with effort.SkipInRaceRun. The tests of
+# contrib/resp/internal/script start no goroutines, but the tests of contrib/resp use its cache concurrently.
 step_race() {
-	local packages race=(-race -short "$in_place" -vet=off "$tags" -count=1)
+	local packages race=(-race "$in_place" -vet=off "$tags" -count=1)
 	[[ $CI_ONLY == ./... ]] || unraced_packages= # Never skip a package that CI_ONLY names.
 	packages=$(packages_with "$concurrent_code" $CI_ONLY |
 		awk -v left_out="^./($unraced_packages)\$" '$0 !~ left_out' | longest_first)
@@ -38,9 +38,9 @@ step_race() {
 	show go test "${race[@]}" -timeout 40m -skip "^Test(Sim[A-Z]|(SearchDefences|SeededBugs|$unraced)\$)" $packages
 	[[ $CI_ONLY == ./... ]] || return 0
 	# Also run the long tests that share the most memory between goroutines.
-	show go test "${race[@]}" -run '^Test(Checkpoint|BrokenStreams|ManyWatches|Expect|ChangeOverTCP)$' \
+	show env KVTEST_SIZE=full go test "${race[@]}" -run '^Test(Checkpoint|BrokenStreams|ManyWatches|Expect|ChangeOverTCP)$' \
 		./transport ./internal/backup/restore ./internal/{watch,cluster,repair/move}/integration
-	show go test "${race[@]}" -run '^Test(WritesNeverWaitForTheBucket|AServiceSurvivesAFullStop|RestoreResumes)$' \
+	show env KVTEST_SIZE=full go test "${race[@]}" -run '^Test(WritesNeverWaitForTheBucket|AServiceSurvivesAFullStop|RestoreResumes)$' \
 		./internal/backup/archiver/integration
 	show go test -C contrib/resp "${race[@]}" -skip "^Test($unraced)\$" .
 }

@@ -40,7 +40,8 @@ build_simulation() {
 	esac
 }
 
-# simulate runs the test $2 of the package $1, and keeps its log beside the binary.
+# simulate runs the test $2 of the package $1, and keeps its log beside the binary. The binary has the invariants tag,
+# so the size full keeps the small inputs.
 simulate() {
 	local seeds=
 	case $2 in
@@ -48,10 +49,11 @@ simulate() {
 	TestSimEverything | TestSimService) seeds=-kvtest.seeds=$((SEEDS * 20)) ;; # TestSimService runs one scenario per seed.
 	TestSimDefaults) seeds=-kvtest.seeds=$((SEEDS * 30)) ;;
 	TestSimMoves | TestSimCounter | TestSimBallotsThatLose) seeds=-kvtest.seeds=$((SEEDS * 2)) ;;
+	TestSimLiveness*) ;; # With the flag, these would run every cell of their tables on each seed.
 	TestSim*) seeds=-kvtest.seeds=$SEEDS ;;
 	esac
 	cd "$1"
-	if ! GOGC=300 "$(binary "$1")" -test.v -test.timeout=40m -test.run="^$2\$" $seeds >"$(binary "$1").$2" 2>&1; then
+	if ! KVTEST_SIZE=full GOGC=300 "$(binary "$1")" -test.v -test.timeout=40m -test.run="^$2\$" $seeds >"$(binary "$1").$2" 2>&1; then
 		echo "FAIL $1 $2, $SECONDS s"
 		return 1
 	fi

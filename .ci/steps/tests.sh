@@ -37,7 +37,7 @@ step_thorough() {
 			full+=("$package")
 		fi
 	done
-	show env KVSTORE_THOROUGH=1 "${test[@]}" "${full[@]}" || status=1
+	show env KVTEST_SIZE=full "${test[@]}" "${full[@]}" || status=1
 	if ((${#unchanged[@]} > 0)); then
 		echo 'These packages have not changed since the last release, so their long tests are skipped:'
 		show "${test[@]}" "${unchanged[@]}" || status=1
@@ -56,7 +56,7 @@ cost_tests='^Test(Path|Hint)Cost$'
 # step_costs counts the system calls and allocations of a call. The counts depend on the machine and its load, so a
 # plain `go test` skips these tests, and no other step runs beside them.
 step_costs() {
-	show go test -vet=off -count=1 -run "$cost_tests" ./internal/test/nodetest
+	show env KVTEST_SIZE=full go test -vet=off -count=1 -run "$cost_tests" ./internal/test/nodetest
 }
 
 # step_test runs the README's command for the quick tests. It runs last, so that its results end the log.

@@ -40,7 +40,7 @@ jobs:
         if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
         run: bash .ci/run
         env:
-          CI_WHOLE: 1
+          KVTEST_SIZE: full
           CI_BUDGET: 10800
 
   elsewhere:

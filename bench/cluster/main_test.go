@@ -13,9 +13,9 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// long skips a test that takes many seconds, unless KVSTORE_TORTURE is set.
+// long skips a test that takes many seconds, unless KVTEST_SIZE is torture.
 func long(t *testing.T) {
-	if os.Getenv("KVSTORE_TORTURE") == "" {
-		t.Skip("takes long; set KVSTORE_TORTURE=1")
+	if os.Getenv("KVTEST_SIZE") != "torture" {
+		t.Skip("takes long; set KVTEST_SIZE=torture")
 	}
 }

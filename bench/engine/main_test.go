@@ -128,12 +128,12 @@ var tiny = profile{rounds: 1, time: 30 * time.Millisecond, warm: 5 * time.Millis
 	quiet: 20 * time.Millisecond, keys: 2_000, manyKeys: 3_000, reopenKeys: 4_000, fillBytes: 1 << 20, bigBytes: 1 << 20, cacheBytes: 1 << 20, memtableBytes: 1 << 20}
 
 // Workloads run with each engine that is built in, and all its answers are right, also after
-// it was closed and opened again. With KVSTORE_TORTURE=1 that covers every workload.
+// it was closed and opened again. With KVTEST_SIZE=torture that covers every workload.
 func TestRound(t *testing.T) {
 	t.Parallel()
 	out := filepath.Join(t.TempDir(), "results", "tiny")
 	o := options{profile: tiny, dir: t.TempDir(), verify: true, out: out}
-	if os.Getenv("KVSTORE_TORTURE") == "" {
+	if os.Getenv("KVTEST_SIZE") != "torture" {
 		o.workloads = "fill/8KiB-16,ycsb/A,ycsb/E,reopen/killed,overwrite"
 	}
 	results, err := measure(t.Context(), o)
@@ -211,8 +211,8 @@ func TestPlan(t *testing.T) {
 
 // An engine that hangs or fills the disk is waited for once, and the others go on.
 func TestLimits(t *testing.T) {
-	if os.Getenv("KVSTORE_TORTURE") == "" {
-		t.Skip("waits for real timeouts; set KVSTORE_TORTURE=1")
+	if os.Getenv("KVTEST_SIZE") != "torture" {
+		t.Skip("waits for real timeouts; set KVTEST_SIZE=torture")
 	}
 	run := func(hang string, o options) ([]result, error) {
 		t.Setenv(hangVariable, hang)

@@ -18,10 +18,10 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// TestTrialsRun leaves the slow trials to KVSTORE_TORTURE=1.
+// TestTrialsRun leaves the slow trials to KVTEST_SIZE=torture.
 func TestTrialsRun(t *testing.T) {
 	wanted := regexp.MustCompile(`^(busy, 4 writers|service|brief)$`)
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if os.Getenv("KVTEST_SIZE") == "torture" {
 		wanted = regexp.MustCompile("")
 	}
 	var table strings.Builder

@@ -55,8 +55,8 @@ func TestOneResumesItsFill(t *testing.T) {
 }
 
 func TestClusters(t *testing.T) {
-	if os.Getenv("KVSTORE_TORTURE") == "" {
-		t.Skip("waits for real nodes to be found dead; set KVSTORE_TORTURE=1")
+	if os.Getenv("KVTEST_SIZE") != "torture" {
+		t.Skip("waits for real nodes to be found dead; set KVTEST_SIZE=torture")
 	}
 	kvctl := filepath.Join(t.TempDir(), "kvctl")
 	built, err := exec.CommandContext(t.Context(), "go", "build", "-C", "../../cmd/kvctl", "-o", kvctl, ".").CombinedOutput()

@@ -86,9 +86,6 @@ var intendedDifferences = map[string]struct{ kvctl, service outcome }{
 }
 
 func TestKvctlAndServiceTreatVariablesAlike(t *testing.T) {
-	if testing.Short() {
-		t.Skip("real processes")
-	}
 	files := writeFilesForVariables(t)
 	check := func(variables string, kvctl, service outcome) {
 		t.Run(variables, func(t *testing.T) {

@@ -59,9 +59,6 @@ type pod struct {
 var podsSoFar atomic.Int32
 
 func newPlatform(t *testing.T, env ...string) *platform {
-	if testing.Short() {
-		t.Skip("real processes")
-	}
 	p := &platform{t: t, dir: t.TempDir(), env: env, client: http.Client{Timeout: patience, Transport: &http.Transport{MaxIdleConnsPerHost: 8}}}
 	p.serve = []string{"kvctl", "serve"}
 	p.start(p.create(3)...)
@@ -234,10 +231,10 @@ func (p *platform) timed(what string, do func()) {
 	p.t.Log(what, time.Since(began).Round(time.Millisecond))
 }
 
-// Under KVSTORE_TORTURE=1 there are 20 deploys, and the peak has 12 instances.
+// Under KVTEST_SIZE=torture there are 20 deploys, and the peak has 12 instances.
 func TestPlatformDeploysAndScales(t *testing.T) {
 	p, deploys, peak := newPlatform(t, "KVSTORE_REPLACE_AFTER=3s"), 1, 6
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if os.Getenv("KVTEST_SIZE") == "torture" {
 		deploys, peak = 20, 12
 	}
 	p.underLoad(func() {

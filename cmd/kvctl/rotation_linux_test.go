@@ -26,9 +26,6 @@ const rotationToken = "the token of the clients"
 
 // TestClusterKeyRotation runs the manual's commands while callers write and read.
 func TestClusterKeyRotation(t *testing.T) {
-	if testing.Short() {
-		t.Skip("real processes")
-	}
 	rolls := commandsOfSection(t, "security.md", "### Cluster key rotation")
 	require.Len(t, rolls, 3)
 	waits := commandsOfSection(t, "operations.md", "## Rolling restart")

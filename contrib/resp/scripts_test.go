@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -71,7 +72,7 @@ func TestGeneratedScriptsAnswerAsInRedis(t *testing.T) {
 	)
 	g, theirs, ours := readGrammar(t), startModelRedis(t), dial(t, single(t, nil).Addr())
 	count, differing, refused, failing := *scriptCount, 0, 0, 0
-	if testing.Short() {
+	if effort.IsRaceRun() {
 		count /= 10
 	}
 	for i := range uint64(count) {

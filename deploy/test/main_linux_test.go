@@ -28,8 +28,7 @@ const (
 
 var repository, _ = filepath.Abs("../..")
 
-// torture is read before furnish clears the variables.
-var torture = os.Getenv("KVSTORE_TORTURE") != ""
+var torture = os.Getenv("KVTEST_SIZE") == "torture"
 
 func TestMain(m *testing.M) {
 	var err error

@@ -30,7 +30,7 @@ type action struct {
 	do             func(*shop)
 	// only, if set, restricts the action to one kind of workload.
 	only string
-	// inCI names the kind of workload on which the action runs even without KVSTORE_TORTURE.
+	// inCI names the kind of workload on which the action runs even without KVTEST_SIZE=torture.
 	inCI string
 	// disrupts is set if pods crash or all disappear. Other actions must cause no failed call and no unclean pod
 	// exit.

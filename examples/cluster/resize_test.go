@@ -13,7 +13,7 @@ import (
 
 func torture(t *testing.T) {
 	if !effort.IsTortureRun() {
-		t.Skip("takes a while; set KVSTORE_TORTURE=1")
+		t.Skip("takes a while; set KVTEST_SIZE=torture")
 	}
 }
 
@@ -42,8 +42,9 @@ func TestAutoscale(t *testing.T) {
 // Ctrl-C while nodes are being added leaves nothing behind.
 func TestInterruptResize(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	if runtime.GOOS == "windows" || testing.Short() {
-		t.Skip("takes seconds, and needs signals")
+	effort.SkipInRaceRun(t)
+	if runtime.GOOS == "windows" {
+		t.Skip("needs signals")
 	}
 	for flag, line := range map[string]string{"-grow": "  plan", "-autoscale": "  started n4"} {
 		r := start(t, flag, "-keys", "100")

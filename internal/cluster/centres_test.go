@@ -148,11 +148,10 @@ func (m centresSearch) run() (states int, fault string) {
 // TestSearchConfined: no deleted key returns and no condition is decided twice, and both happen without the rule.
 func TestSearchConfined(t *testing.T) {
 	effort.SkipInQuickRun(t)
+	effort.SkipInRaceRun(t) // It has one goroutine.
 	layouts := []ownerSet{0b11_111}
 	if effort.IsThoroughRun() {
 		layouts = append(layouts, 0b111_111)
-	} else if testing.Short() {
-		t.Skip("it has one goroutine")
 	}
 	for _, all := range layouts {
 		for _, conditions := range []bool{false, true} {

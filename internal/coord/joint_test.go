@@ -18,7 +18,7 @@ import (
 type moved struct{ old, next, far uint64 }
 
 // allMoves gives, up to the names of nodes, all pairs of sets of one to five owners in two data
-// centres. Without KVSTORE_TORTURE=1, more than seven nodes are all in one.
+// centres. Without KVTEST_SIZE=torture, more than seven nodes are all in one.
 func allMoves() []moved {
 	all := []moved{{}}
 	for _, kind := range []moved{{1, 0, 0}, {0, 1, 1}, {1, 1, 0}, {1, 0, 1}, {0, 1, 0}, {1, 1, 1}} {

@@ -28,7 +28,7 @@ func TestRolesAreEncoded(t *testing.T) {
 }
 
 // Four nodes start together, and the DNS tells each another subset of them, perhaps with a fifth that is silent.
-// Under KVSTORE_TORTURE=1 all 65,536 combinations are tried, each with one order of the messages.
+// Under KVTEST_SIZE=torture all 65,536 combinations are tried, each with one order of the messages.
 func TestFoundingUnderPolicy(t *testing.T) {
 	const silent = 1 << 4
 	step, founded := 251, 0

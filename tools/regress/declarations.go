@@ -222,7 +222,10 @@ func isInternalImport(importPath string) bool {
 // Package effort decides when a test runs, but not what it expects. So neither it nor its skips count as edits.
 const effortDir = "internal/test/effort"
 
-var skipOrBlankLine = regexp.MustCompile(`(?m)^(\t+effort\.Skip\w+\(.*\)( +//.*)?)?\n`)
+// skipOrBlankLine also matches an if statement that only skips, if it asks package effort or calls it. Releases up to
+// 0.11.0 asked package testing instead.
+var skipOrBlankLine = regexp.MustCompile(`(?m)^(\t+effort\.Skip\w+\(.*\)( +//.*)?|` +
+	`\t+if .*\b(effort\.|testing\.Short).*\n\t+t\.Skip\(.*\n\t+}|\t+if .*\n\t+effort\.Skip.*\n\t+})?\n`)
 
 func hasDeclaration(file, text []byte) bool {
 	return bytes.Contains(file, text) || bytes.Contains(skipOrBlankLine.ReplaceAll(file, nil), skipOrBlankLine.ReplaceAll(text, nil))

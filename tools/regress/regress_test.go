@@ -177,6 +177,8 @@ func TestTagsAndSkipsAreNotEdits(t *testing.T) {
 		"after/store.go":         "package store\n",
 		"before/slow_test.go":    header + "func TestSlow(t *testing.T) {\n\tt.Log()\n}\n",
 		"after/slow_test.go":     tag + header + "func TestSlow(t *testing.T) {\n\teffort.SkipInQuickRun(t)\n\n\tt.Log()\n}\n",
+		"before/short_test.go":   header + "func TestShort(t *testing.T) {\n\tif testing.Short() && t.Name() != \"\" {\n\t\tt.Skip()\n\t}\n}\n",
+		"after/short_test.go":    header + "func TestShort(t *testing.T) {\n\tif t.Name() != \"\" {\n\t\teffort.SkipInRaceRun(t)\n\t}\n}\n",
 		"after/" + promisedList:  "",
 		"before/removed_test.go": tag + header + "func TestRemoved(t *testing.T) { t.Fail() }\n",
 	})
@@ -184,7 +186,7 @@ func TestTagsAndSkipsAreNotEdits(t *testing.T) {
 	must(t, err)
 	s, err := prune(t.Context(), src, tree, ".", true)
 	must(t, err)
-	if s.chosen != 1 || s.unedited != 1 {
+	if s.chosen != 1 || s.unedited != 2 {
 		t.Errorf("want only TestRemoved to be chosen, got %+v", s)
 	}
 	if passes(t.Context(), tree, "TestRemoved", 1) {

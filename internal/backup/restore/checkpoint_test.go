@@ -183,9 +183,7 @@ func whole(t *testing.T, db, like *kvstore.DB) {
 // what was acknowledged by it is there.
 func TestDeletedTable(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	if testing.Short() {
-		t.Skip("waits for real time")
-	}
+	effort.SkipInRaceRun(t)
 	t.Parallel() // it waits
 	dir := t.TempDir()
 	dbs, reopen := three(t, dir)
@@ -212,9 +210,7 @@ func TestDeletedTable(t *testing.T) {
 // on. It finds out that its data is old before it is read, and no write is lost.
 func TestRestoredDirectory(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	if testing.Short() {
-		t.Skip("waits for real time")
-	}
+	effort.SkipInRaceRun(t)
 	t.Parallel() // it waits
 	dir := t.TempDir()
 	dbs, reopen := three(t, dir)

@@ -27,9 +27,7 @@ func TestMain(m *testing.M) {
 // processes are killed and frozen in turn. Only this shows real threads, sockets and disks.
 func TestProcessesLinearizable(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	if testing.Short() {
-		t.Skip("runs processes")
-	}
+	effort.SkipInRaceRun(t)
 	faults := 4
 	if effort.IsTortureRun() {
 		faults = 300

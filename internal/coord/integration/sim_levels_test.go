@@ -72,7 +72,7 @@ func TestSimClassicLevels(t *testing.T) {
 				})
 			}
 			t.Logf("%d calls, %d missed a write, %d went back behind another read", calls, missed, back)
-			if !testing.Short() {
+			if !effort.IsRaceRun() {
 				require.Equal(t, tt.includes, missed == 0)
 				require.Equal(t, tt.forward, back == 0)
 			}
@@ -218,7 +218,7 @@ func TestSimSessions(t *testing.T) {
 				})
 			}
 			t.Logf("%d reads, %d failed, %d calls went back", reads, failed, broken)
-			if !testing.Short() {
+			if !effort.IsRaceRun() {
 				require.Equal(t, session, broken == 0)
 			}
 		})

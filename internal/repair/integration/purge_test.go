@@ -93,7 +93,7 @@ func tableBytes(c *kvtest.Cluster) (tables uint64, segments int) {
 
 // TestSimPutsAndDeletes: when many keys were put, and all deleted again, next to nothing
 // of them is on the disks within two rounds and the compaction that the second one
-// triggers, and the log keeps to the segments that it may have. KVSTORE_TORTURE=1 does
+// triggers, and the log keeps to the segments that it may have. KVTEST_SIZE=torture does
 // it with a million keys.
 func TestSimPutsAndDeletes(t *testing.T) {
 	effort.SkipInQuickRun(t)

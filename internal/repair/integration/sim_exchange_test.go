@@ -170,7 +170,7 @@ func TestSimExchangeIdle(t *testing.T) {
 
 // TestSimStaleKey: clients write 1,000 times a second while exchanges and rounds go
 // on. One stale key among many is found within two rounds, and next to nothing is sent that
-// was not missed. KVSTORE_TORTURE=1 does it with a million keys.
+// was not missed. KVTEST_SIZE=torture does it with a million keys.
 func TestSimStaleKey(t *testing.T) {
 	effort.SkipInQuickRun(t)
 	keys := 50_000
@@ -268,7 +268,7 @@ func missedLately(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 
 // TestSimRepairBytes: the cost of a comparison follows the difference: of many equal
 // keys next to nothing; with ten planted differences, ten records and little else;
-// with 1 % different, less than twice the bytes that differ. KVSTORE_TORTURE=1 does it
+// with 1 % different, less than twice the bytes that differ. KVTEST_SIZE=torture does it
 // with a million keys.
 func TestSimRepairBytes(t *testing.T) {
 	effort.SkipInQuickRun(t)

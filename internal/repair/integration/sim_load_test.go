@@ -103,7 +103,7 @@ func lag(m kvstore.Metrics) uint64 { return uint64(m.HintAge + m.CatchUpAge) }
 // hours. Each morning all debts are paid, and no day needs much more disk or memory than the first ones.
 func TestSimWeek(t *testing.T) {
 	if !effort.IsTortureRun() {
-		t.Skip("takes minutes; set KVSTORE_TORTURE=1")
+		t.Skip("takes minutes; set KVTEST_SIZE=torture")
 	}
 	const days, firstDays, step = 7, 3, 30 * time.Second // in the first days each node has been away once
 	const leaves, returns, caughtUp = 2, 4, 5            // hours of the day

@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
@@ -29,9 +31,7 @@ var variants = []variant{
 }
 
 func TestEveryday(t *testing.T) {
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
+	effort.SkipInRaceRun(t)
 	for i, p := range patterns {
 		for j, v := range variants {
 			t.Run(fmt.Sprint(p.name, "/", v.name), func(t *testing.T) {
@@ -39,7 +39,7 @@ func TestEveryday(t *testing.T) {
 				if j != i%2 {
 					effort.SkipInQuickRun(t)
 				}
-				// Under KVSTORE_TORTURE the default of kvtest would be 100 seeds, which take hours.
+				// Under KVTEST_SIZE=torture the default of kvtest would be 100 seeds, which take hours.
 				if !effort.IsAnyFlagSet("seed", "seeds") {
 					runPattern(t, 1, p, v)
 					return
@@ -133,4 +133,10 @@ func (s *statusCount) during(c *kvtest.Cluster, work func()) {
 		}
 	})
 	work()
+}
+
+// Answers that depended on timing would differ between releases for no reason.
+func TestAnswersDoNotDependOnTiming(t *testing.T) {
+	effort.SkipInRaceRun(t)
+	require.Equal(t, runSequences(t, *scenarioSeed, 1), runSequences(t, *scenarioSeed, 2))
 }

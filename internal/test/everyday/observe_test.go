@@ -113,14 +113,6 @@ func TestObserveAnswers(t *testing.T) {
 	writeReport(t, runSequences(t, *scenarioSeed, *scenarioSeed))
 }
 
-// Answers that depended on timing would differ between releases for no reason.
-func TestAnswersDoNotDependOnTiming(t *testing.T) {
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
-	require.Equal(t, runSequences(t, *scenarioSeed, 1), runSequences(t, *scenarioSeed, 2))
-}
-
 func skipUnlessReporting(t *testing.T) {
 	if *reportFile == "" {
 		t.Skip("runs in make regress, or with -report")

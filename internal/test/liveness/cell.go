@@ -3,7 +3,6 @@
 package liveness
 
 import (
-	"flag"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -87,11 +86,10 @@ type world struct {
 	links       [3]atomic.Pointer[linkFault]
 }
 
-// Run runs the cell as a subtest. A failure prints the command that replays it. The flags -kvtest.seed and -kvtest.seeds apply only
-// if -run selects cells, because CI passes -kvtest.seeds to every simulation.
+// Run runs the cell as a subtest. A failure prints the command that replays it.
 func (c Cell) Run(t *testing.T) {
 	t.Run(c.String(), func(t *testing.T) {
-		if selectsCells() && effort.IsAnyFlagSet("seed", "seeds") {
+		if effort.IsAnyFlagSet("seed", "seeds") {
 			kvtest.Seeds(t, 1, c.runSeed)
 			return
 		}
@@ -100,9 +98,6 @@ func (c Cell) Run(t *testing.T) {
 		}
 	})
 }
-
-// selectsCells reports whether the flag -run names subtests.
-func selectsCells() bool { return strings.Contains(flag.Lookup("test.run").Value.String(), "/") }
 
 func (c Cell) runSeed(t *testing.T, seed uint64) {
 	w := &world{Cell: c, ledger: newLedger(seed)}

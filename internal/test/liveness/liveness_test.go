@@ -6,7 +6,6 @@ import (
 	"slices"
 	"testing"
 
-	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 )
 
@@ -24,12 +23,15 @@ var sample = []string{
 	"cut_off_from_members/one/30s",
 }
 
-// TestSimLiveness runs the whole table with KVSTORE_TORTURE=1, or if -run selects subtests. Otherwise it runs a sample.
+// TestSimLiveness runs the whole table with KVTEST_SIZE=torture, or if a flag selects seeds. Otherwise it runs a sample.
 //
-//	go test -tags=system -timeout 1h ./internal/test/liveness -run 'TestSimLiveness$/.'
+//	go test -tags=system -timeout 1h ./internal/test/liveness -run 'TestSimLiveness$' -kvtest.seeds 1
 //	go test -tags=system ./internal/test/liveness -run 'TestSimLiveness$/hung_disk/one' -kvtest.seeds 3
 func TestSimLiveness(t *testing.T) {
-	runsAll := effort.IsTortureRun() || selectsCells()
+	runsAll := sim.ShouldRunAllSeeds()
+	if !runsAll {
+		t.Log("a sample of the cells; the others run with -kvtest.seeds 1")
+	}
 	for _, cell := range AllCells() {
 		if runsAll || slices.Contains(sample, cell.String()) {
 			cell.Run(t)

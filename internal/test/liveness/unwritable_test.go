@@ -228,7 +228,7 @@ func TestSimReadBesideStaleOwnerRunsNoBallot(t *testing.T) {
 // The node makes more writes than it can have in flight, and none of them reaches its own disk.
 func TestSimHungDiskDoesNotUseUpCalls(t *testing.T) {
 	if !effort.IsTortureRun() {
-		t.Skip("a long test; runs with KVSTORE_TORTURE=1")
+		t.Skip("a long test; runs with KVTEST_SIZE=torture")
 	}
 	const callers, callsEach = 100, 180
 	o := &kvtest.Options{Stall: 2 * time.Minute, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 256 << 20 }}

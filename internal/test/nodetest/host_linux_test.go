@@ -50,7 +50,7 @@ func TestHabitsOfTheHost(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			child := exec.Command(os.Args[0], "-test.run=^TestHabitsOfTheHost$", "-test.timeout=5m")
-			child.Env = append(os.Environ(), habitVariable+"="+name)
+			child.Env = append(os.Environ(), habitVariable+"="+name, "KVTEST_SIZE=full")
 			out, err := child.CombinedOutput()
 			require.NoError(t, err, "%s", out)
 		})

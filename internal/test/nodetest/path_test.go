@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/lsm/vfs"
@@ -127,8 +128,9 @@ func slowSyncs(o *kvstore.Options) {
 // skipInPlainRun keeps a test whose counts depend on the machine from failing a user's "go test ./...".
 func skipInPlainRun(t *testing.T) {
 	t.Helper()
-	if !effort.IsThoroughRun() && !effort.IsAnyFlagSet("test.run") {
-		t.Skip("its counts depend on the machine; runs with -run, as in 'bash .ci/run costs'")
+	effort.SkipInQuickRun(t)
+	if invariants.Enabled && !effort.Race { // Under the race detector the tests check no limits.
+		t.Skip("the checks of invariants allocate; runs without that tag, as in 'bash .ci/run costs'")
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 )
 
 // change does one of causalCalls, or gives its count.
@@ -32,9 +33,7 @@ func change(db *kvstore.DB, q question) (n int, err error) {
 // TestProcessHangs: one of three processes is stopped by a signal. Causal writes through the
 // others go on at once, and when it runs again each was done once.
 func TestProcessHangs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts processes")
-	}
+	effort.SkipInRaceRun(t)
 	c := newProcessCluster(t)
 	const keys = 12 // so that each process is the first owner of some
 	each := func(do func(call, key string)) {

@@ -452,9 +452,7 @@ func (c *processCluster) disturb(t *testing.T, r *rand.Rand) (kills, stops int) 
 // what a quorum read has seen stays (I1, I4, I8).
 func TestProcesses(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	if testing.Short() {
-		t.Skip("starts processes")
-	}
+	effort.SkipInRaceRun(t)
 	t.Parallel() // it waits
 	signals := 20
 	if effort.IsTortureRun() {

@@ -285,7 +285,7 @@ func TestSimHerd(t *testing.T) {
 	})
 	t.Run("50 nodes", func(t *testing.T) {
 		if !effort.IsTortureRun() {
-			t.Skip("takes a minute; set KVSTORE_TORTURE=1")
+			t.Skip("takes a minute; set KVTEST_SIZE=torture")
 		}
 		herd(t, 1, 50, 10_000)
 	})

@@ -90,7 +90,7 @@ func TestLossIsNoticed(t *testing.T) {
 
 func requireTorture(t *testing.T) {
 	if !effort.IsTortureRun() {
-		t.Skip("a long test; runs with KVSTORE_POWER=1 and KVSTORE_TORTURE=1")
+		t.Skip("a long test; runs with KVSTORE_POWER=1 and KVTEST_SIZE=torture")
 	}
 }
 

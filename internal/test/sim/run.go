@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -35,8 +36,8 @@ func Main(m *testing.M) {
 // Run runs a scenario on nodes that have just been started.
 func Run(t *testing.T, seed uint64, o *kvtest.Options, scenario func(c *kvtest.Cluster)) {
 	t.Helper()
-	if testing.Short() && strings.HasPrefix(t.Name(), "TestSim") {
-		t.Skip("a simulation")
+	if strings.HasPrefix(t.Name(), "TestSim") {
+		effort.SkipInRaceRun(t)
 	}
 	kvtest.Run(t, seed, o, func(c *kvtest.Cluster) {
 		defer func() { recordRun(t, c) }()

@@ -9,11 +9,11 @@ import (
 )
 
 // ShouldRunAllSeeds reports whether simulations should run all their seeds rather than a sample. The flags -kvtest.seeds and -kvtest.seed
-// request that, as does KVSTORE_TORTURE=1.
+// request that, as does KVTEST_SIZE=torture.
 func ShouldRunAllSeeds() bool { return effort.IsAnyFlagSet("seeds", "seed") || effort.IsTortureRun() }
 
 // RunFewSeeds runs test once per seed. A plain "go test" uses only seed 1. If the flag -kvtest.seeds or -kvtest.seed is given,
-// with any value, it uses seeds 1 to n. With KVSTORE_TORTURE=1 it uses seeds 1 to 20*n.
+// with any value, it uses seeds 1 to n. With KVTEST_SIZE=torture it uses seeds 1 to 20*n.
 func RunFewSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	switch {
 	case effort.IsTortureRun():
@@ -27,7 +27,7 @@ func RunFewSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 }
 
 // RunSeedsOfSlowTest is like RunFewSeeds, for slow scenarios that take about a second per seed. It divides n by 3,
-// unless KVSTORE_TORTURE=1 is set.
+// unless KVTEST_SIZE is torture.
 func RunSeedsOfSlowTest(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	if !effort.IsTortureRun() {
 		n = (n + 2) / 3

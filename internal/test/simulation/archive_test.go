@@ -26,9 +26,7 @@ import (
 //
 //	go test -tags=system ./internal/test/simulation -run TestSimArchive -v -kvtest.seeds 500
 func TestSimArchive(t *testing.T) {
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
+	effort.SkipInRaceRun(t)
 	done := map[string]int{}
 	kvtest.Seeds(t, effort.ChooseByLevel(1, 10, 10), func(t *testing.T, seed uint64) {
 		draw := func(d dice) world {

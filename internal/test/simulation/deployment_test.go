@@ -22,9 +22,7 @@ import (
 // ready, and every acknowledged write must stay.
 func TestSimDeployment(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
+	effort.SkipInRaceRun(t)
 	kvtest.Seeds(t, effort.ChooseByLevel(1, 3, 10), func(t *testing.T, seed uint64) {
 		tune := func(_ int, o *kvstore.Options) { o.ReplaceAfter, o.MoveBytesPerSecond = 20*time.Second, ballastRate }
 		scenario{instances: 3 + int(seed%2), tune: tune, play: playDeployment}.run(t, seed)

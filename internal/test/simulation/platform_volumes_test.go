@@ -22,9 +22,7 @@ import (
 // healthy pod only for a lower pod of the same set, and goes only to instances with volumes.
 func TestSimPlatformWithVolumes(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
+	effort.SkipInRaceRun(t)
 	kvtest.Seeds(t, 5, func(t *testing.T, seed uint64) {
 		m := drawMixedService(seed)
 		t.Log(m.instances)

@@ -21,9 +21,7 @@ import (
 // once plays a scenario with one seed.
 func (sc scenario) once(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
+	effort.SkipInRaceRun(t)
 	sc.run(t, 1)
 }
 

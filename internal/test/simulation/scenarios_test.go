@@ -18,9 +18,7 @@ import (
 // TestSimService has the seeds take turns at the scenarios. Each ends with three owners, and with all that was written.
 func TestSimService(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
+	effort.SkipInRaceRun(t)
 	kvtest.Seeds(t, len(scenarios), func(t *testing.T, seed uint64) {
 		sc := scenarios[seed%uint64(len(scenarios))]
 		t.Log(sc.name)
@@ -255,12 +253,10 @@ func stopTwo(s *service) {
 	}
 }
 
-// Standbys that have come and gone leave nothing behind. Under KVSTORE_TORTURE=1 they are 1,000.
+// Standbys that have come and gone leave nothing behind. Under KVTEST_SIZE=torture they are 1,000.
 func TestSimStandbysLeaveNothing(t *testing.T) {
 	effort.SkipInQuickRun(t)
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
+	effort.SkipInRaceRun(t)
 	many := 30
 	if effort.IsTortureRun() {
 		many = 990

@@ -24,7 +24,7 @@ import (
 )
 
 // TestSimEverything keeps the manual's promises in whatever world a seed draws. Under
-// KVSTORE_TORTURE=1 its 20 seeds become 2,000.
+// KVTEST_SIZE=torture its 20 seeds become 2,000.
 //
 //	go test -tags=system ./internal/test/simulation -run TestSimEverything -kvtest.seeds 2000
 func TestSimEverything(t *testing.T) {
@@ -109,9 +109,7 @@ const (
 
 // simulate plays the acts of a seed, heals everything, reads all keys and calls end.
 func simulate(t *testing.T, seed uint64, draw func(dice) world, end func(*sim)) {
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
+	effort.SkipInRaceRun(t)
 	s := &sim{dice: dice{rand.New(rand.NewPCG(seed, 0))}, slots: map[kind][]*key{}}
 	s.world = draw(s.dice)
 	defer worst.Enable(s.pushed...)()

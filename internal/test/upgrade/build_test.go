@@ -32,6 +32,6 @@ func buildReleased(t *testing.T, version string, files ...string) build {
 func skipUnlessThorough(t *testing.T) {
 	t.Helper()
 	if !effort.IsThoroughRun() {
-		t.Skip("it builds released versions; runs with KVSTORE_THOROUGH=1")
+		t.Skip("it builds released versions; runs with KVTEST_SIZE=full, without -race and the tag invariants")
 	}
 }

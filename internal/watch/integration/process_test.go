@@ -34,7 +34,7 @@ func TestProcesses(t *testing.T) {
 	if effort.IsTortureRun() {
 		rounds = 60
 	} else if !effort.IsThoroughRun() {
-		t.Skip("it takes half a minute; runs with KVSTORE_THOROUGH=1")
+		t.Skip("it takes half a minute; runs with KVTEST_SIZE=full, without -race and the tag invariants")
 	}
 	nodes := launch.NewNodes(t, 3)
 	for _, n := range nodes {
