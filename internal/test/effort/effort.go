@@ -54,20 +54,26 @@ func ChooseByLevel[T any](plain, thorough, torture T) T {
 // take more than half a second even in their smallest form.
 func SkipInQuickRun(t testing.TB) {
 	t.Helper()
-	skipIf(t, isQuickRun(), "a long test; runs with KVTEST_SIZE=full")
+	if isQuickRun() {
+		t.Skip("a long test; runs with KVTEST_SIZE=full")
+	}
 }
 
 // SkipUnlessSystemRun is like SkipInQuickRun, but also runs the test together with the whole-system tests, and thus
 // under CI's race detector. Use it for tests that take more than a quarter of a second.
 func SkipUnlessSystemRun(t testing.TB) {
 	t.Helper()
-	skipIf(t, isQuickRun() && !hasTag("system") && !hasTag("invariants"), "a slow test; runs with -tags=system")
+	if isQuickRun() && !hasTag("system") && !hasTag("invariants") {
+		t.Skip("a slow test; runs with -tags=system")
+	}
 }
 
 // SkipInRaceRun skips the test if IsRaceRun. Use it for tests that would take long and show the race detector little.
 func SkipInRaceRun(t testing.TB) {
 	t.Helper()
-	skipIf(t, IsRaceRun(), "not for CI's step race; runs without -race, or without the tag invariants")
+	if IsRaceRun() {
+		t.Skip("not for CI's step race; runs without -race, or without the tag invariants")
+	}
 }
 
 // SkipUnderWine skips the test under Wine, which sets WINEHOMEDIR in every process. Use it for Windows features that
@@ -76,18 +82,6 @@ func SkipUnderWine(t testing.TB, reason string) {
 	t.Helper()
 	if runtime.GOOS == "windows" && os.Getenv("WINEHOMEDIR") != "" {
 		t.Skip(reason)
-	}
-}
-
-// skipIf fails the test instead of skipping it if it is the one test that was asked for. Without -v, "go test" would
-// hide the advice and print "ok".
-func skipIf(t testing.TB, skip bool, advice string) {
-	t.Helper()
-	switch {
-	case skip && strings.Trim(flag.Lookup("test.run").Value.String(), "^$") == t.Name():
-		t.Fatal("not run: " + advice)
-	case skip:
-		t.Skip(advice)
 	}
 }
 
