@@ -14,6 +14,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/cmd/kvctl/internal/records"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/settings"
 )
 
@@ -62,9 +63,7 @@ absolute times. That command is safe to repeat.`,
 		case !*dry && until.at.After(time.Now()):
 			return usagef("--until is in the future, so a second run could revert the first; " + dryRunAdvice)
 		}
-		if now := time.Now(); until.at.After(now) {
-			until.at = now
-		}
+		until.at = run.Earlier(until.at, time.Now())
 		period := map[string]string{"since": since.at.UTC().Format(time.RFC3339Nano), "until": until.at.UTC().Format(time.RFC3339Nano)}
 		out.notef("the period is from %s to %s", period["since"], period["until"])
 		defer func() {

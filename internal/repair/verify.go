@@ -100,9 +100,7 @@ func (r *Repair) verifyNextChunk(v *cluster.View, x *fullComparison) {
 	}
 	rate := verifyBytesPerSecond * float64(v.PartitionsSharedWith(x.peerUID).Len()) / float64(otherReplicas)
 	next := began.Add(time.Duration(float64(x.scannedBytes-before) / rate * float64(time.Second)))
-	if next.After(x.notBefore) {
-		x.notBefore = next
-	}
+	x.notBefore = run.Later(x.notBefore, next)
 }
 
 func (x *fullComparison) positionKey() string {

@@ -30,6 +30,14 @@ func Earlier(a, b time.Time) time.Time {
 	return a
 }
 
+// Later returns the later of two times.
+func Later(a, b time.Time) time.Time {
+	if a.Before(b) {
+		return b
+	}
+	return a
+}
+
 // TranslateContextErr returns nil if ctx is not done. Otherwise it returns ErrTimeout, ErrClosed or context.Canceled,
 // depending on the cause.
 func TranslateContextErr(ctx context.Context) error {
