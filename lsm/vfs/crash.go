@@ -3,6 +3,8 @@ package vfs
 import (
 	"encoding/binary"
 	"math/bits"
+
+	"example.com/kvstore/internal/base/run"
 )
 
 // Crash returns a state in which a power failure at this instant could leave the disk. The result is a separate
@@ -52,7 +54,6 @@ type crashSimulator struct {
 	// tearKind is applied to every unsynced write. The value writeIntact means that a kind is chosen at random for
 	// each write.
 	tearKind tearKind
-	from     *Mem
 	to       *Mem
 	nodes    map[*inode]*inode // maps old nodes to their copies
 }
@@ -60,7 +61,7 @@ type crashSimulator struct {
 func (m *Mem) crash(seed uint64, mode crashMode, tear tearKind) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c := &crashSimulator{seed: seed, mode: mode, tearKind: tear, from: m, to: NewMem(seed), nodes: make(map[*inode]*inode)}
+	c := &crashSimulator{seed: seed, mode: mode, tearKind: tear, to: NewMem(seed), nodes: make(map[*inode]*inode)}
 	c.to.mu.capacity = m.mu.capacity
 	var dirs []*inode
 	c.collectUnsyncedDirs(m.mu.root, &dirs)
@@ -279,13 +280,9 @@ func eachSector(off int64, n int, do func(lo, hi int)) {
 	}
 }
 
-// mixHash folds v into h: a multiplication and the finalizer of splitmix64 (Steele,
-// Lea, Flood: Fast Splittable Pseudorandom Number Generators, OOPSLA 2014).
+// mixHash folds v into h.
 func mixHash(h, v uint64) uint64 {
-	h = (bits.RotateLeft64(h, 25) ^ v) + 0x9e3779b97f4a7c15
-	h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
-	h = (h ^ h>>27) * 0x94d049bb133111eb
-	return h ^ h>>31
+	return run.MixBits(bits.RotateLeft64(h, 25) ^ v)
 }
 
 func mixBytes(h uint64, p []byte) uint64 {

@@ -1,6 +1,9 @@
 package vfs
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // An inode is an in-memory file or directory.
 type inode struct {
@@ -90,10 +93,7 @@ func (n *inode) entriesAfterCrash() map[string]*inode {
 	if len(n.undo) == 0 {
 		return n.entries
 	}
-	entries := make(map[string]*inode, len(n.entries))
-	for name, child := range n.entries {
-		entries[name] = child
-	}
+	entries := maps.Clone(n.entries)
 	for _, op := range slices.Backward(n.undo[n.survivingOps-n.synced:]) {
 		for _, c := range slices.Backward(op.changes) {
 			setEntry(entries, c.name, c.before)

@@ -3,6 +3,7 @@ package vfs
 import (
 	"io"
 	"io/fs"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -142,9 +143,7 @@ func (m *Mem) Handles() []string {
 	for f := range m.mu.handles {
 		names = append(names, f.name)
 	}
-	for name := range m.mu.locked {
-		names = append(names, name)
-	}
+	names = slices.AppendSeq(names, maps.Keys(m.mu.locked))
 	slices.Sort(names)
 	return names
 }
@@ -278,10 +277,7 @@ func (m *Mem) List(dir string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	names := make([]string, 0, len(n.entries))
-	for name := range n.entries {
-		names = append(names, name)
-	}
+	names := slices.AppendSeq(make([]string, 0, len(n.entries)), maps.Keys(n.entries))
 	slices.Sort(names)
 	return names, nil
 }

@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"cmp"
 	"errors"
 	"os"
 	"sync"
@@ -44,9 +45,9 @@ func (f *osFile) syncData() error {
 	s := fdatasyncCalls.Get().(*fdatasyncCall)
 	defer fdatasyncCalls.Put(s)
 	if f.raw.Control(s.run) != nil {
-		return f.wrapError("fdatasync", os.ErrClosed)
+		return withPath("fdatasync", f.file.Name(), os.ErrClosed)
 	}
-	return f.wrapError("fdatasync", s.err)
+	return withPath("fdatasync", f.file.Name(), s.err)
 }
 
 func (f *osFile) writeBack(off, n int64) {
@@ -102,10 +103,7 @@ func (f *osFile) KeepInPlace() (notTooLate bool) {
 // availableBytes returns the free space of a volume. Blocks are counted in units of Frsize. Bsize is the preferred
 // I/O size, which is much larger on network file systems.
 func availableBytes(s *unix.Statfs_t) int64 {
-	unit := int64(s.Frsize)
-	if unit == 0 {
-		unit = int64(s.Bsize)
-	}
+	unit := cmp.Or(int64(s.Frsize), int64(s.Bsize))
 	return int64(s.Bavail) * unit
 }
 
@@ -118,7 +116,7 @@ func (f *osFile) allocate(off, n int64) error {
 		err = retryOnEINTR(func() error { return unix.Fallocate(int(fd), 0, off, n) })
 	})
 	if controlErr != nil {
-		return f.wrapError("fallocate", os.ErrClosed)
+		return withPath("fallocate", f.file.Name(), os.ErrClosed)
 	}
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {
 		return f.writeZeros(off + n)
@@ -126,14 +124,7 @@ func (f *osFile) allocate(off, n int64) error {
 	if err != nil {
 		_ = f.file.Truncate(size) // Release any partly allocated space.
 	}
-	return f.wrapError("fallocate", err)
-}
-
-func (f *osFile) wrapError(op string, err error) error {
-	if err == nil {
-		return nil
-	}
-	return &os.PathError{Op: op, Path: f.file.Name(), Err: err}
+	return withPath("fallocate", f.file.Name(), err)
 }
 
 // A statxCall holds the state of one statx call for a file's link count. It is pooled like a fdatasyncCall.

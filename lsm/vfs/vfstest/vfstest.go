@@ -63,10 +63,16 @@ type suite struct {
 
 func (s *suite) path(name string) string { return path.Join(s.dir, name) }
 
+// mustOpen returns the file of an open or create call, and fails the test if the call has failed.
+func (s *suite) mustOpen(f vfs.File, err error) vfs.File {
+	s.Helper()
+	s.NoError(err)
+	return f
+}
+
 // writeFile creates a file with the given content.
 func (s *suite) writeFile(name, content string) {
-	f, err := s.fs.Create(s.path(name))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Create(s.path(name)))
 	s.writeAt(f, content, 0)
 	s.NoError(f.Close())
 }
@@ -94,8 +100,7 @@ func (s *suite) wantContent(f vfs.File, content string) {
 // wantFile checks the whole content of a file by its name.
 func (s *suite) wantFile(name, content string) {
 	s.Helper()
-	f, err := s.fs.Open(s.path(name))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Open(s.path(name)))
 	s.wantContent(f, content)
 	s.NoError(f.Close())
 	info, err := s.fs.Stat(s.path(name))
@@ -112,21 +117,19 @@ func (s *suite) wantList(dir string, names ...string) {
 }
 
 func (s *suite) testCreate() {
-	f, err := s.fs.Create(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Create(s.path("a")))
 	s.wantContent(f, "")
 	s.writeAt(f, "hello", 0)
 	s.wantContent(f, "hello")
 	s.NoError(f.Close())
 	s.wantFile("a", "hello")
 
-	f, err = s.fs.Create(s.path("a"))
-	s.NoError(err)
+	f = s.mustOpen(s.fs.Create(s.path("a")))
 	s.wantContent(f, "")
 	s.NoError(f.Close())
 	s.wantFile("a", "")
 
-	_, err = s.fs.Create(s.path("none/a"))
+	_, err := s.fs.Create(s.path("none/a"))
 	s.ErrorIs(err, fs.ErrNotExist)
 	_, err = s.fs.Create(s.dir)
 	s.Error(err)
@@ -154,8 +157,7 @@ func (s *suite) testMissingFile() {
 
 func (s *suite) testReadWrite() {
 	s.writeFile("a", "0123456789")
-	f, err := s.fs.OpenReadWrite(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.OpenReadWrite(s.path("a")))
 	defer f.Close()
 	s.writeAt(f, "AB", 4)
 	s.writeAt(f, "xyz", 9)
@@ -179,18 +181,16 @@ func (s *suite) testReadWrite() {
 
 func (s *suite) testReadOnly() {
 	s.writeFile("a", "abc")
-	f, err := s.fs.Open(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Open(s.path("a")))
 	defer f.Close()
-	_, err = f.WriteAt([]byte("x"), 0)
+	_, err := f.WriteAt([]byte("x"), 0)
 	s.Error(err)
 	s.Error(f.Truncate(0))
 	s.wantContent(f, "abc")
 }
 
 func (s *suite) testHoles() {
-	f, err := s.fs.Create(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Create(s.path("a")))
 	defer f.Close()
 	s.writeAt(f, "end", 10_000)
 	want := make([]byte, 10_003)
@@ -202,8 +202,7 @@ func (s *suite) testHoles() {
 }
 
 func (s *suite) testTruncate() {
-	f, err := s.fs.Create(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Create(s.path("a")))
 	defer f.Close()
 	s.writeAt(f, "0123456789", 0)
 	s.NoError(f.Truncate(4))
@@ -220,8 +219,7 @@ func (s *suite) testTruncate() {
 }
 
 func (s *suite) testAllocate() {
-	f, err := s.fs.Create(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Create(s.path("a")))
 	defer f.Close()
 	s.writeAt(f, "abc", 0)
 	s.NoError(f.Allocate(0, 8))
@@ -241,10 +239,9 @@ func (s *suite) testAllocate() {
 }
 
 func (s *suite) testBadRanges() {
-	f, err := s.fs.Create(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Create(s.path("a")))
 	defer f.Close()
-	_, err = f.WriteAt([]byte("x"), -1)
+	_, err := f.WriteAt([]byte("x"), -1)
 	s.Error(err)
 	_, err = f.ReadAt(make([]byte, 1), -1)
 	s.Error(err)
@@ -272,8 +269,7 @@ func (s *suite) testRemove() {
 // removal fails or is deferred until the file is closed.
 func (s *suite) testRemoveOpen() {
 	s.writeFile("a", "old")
-	f, err := s.fs.OpenReadWrite(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.OpenReadWrite(s.path("a")))
 	defer f.Close()
 	if err := s.fs.Remove(s.path("a")); err != nil {
 		s.Skip("the file system keeps open files:", err)
@@ -334,8 +330,7 @@ func (s *suite) testLink() {
 	s.writeFile("a", "x")
 	s.NoError(s.fs.Link(s.path("a"), s.path("d/b")))
 	s.wantFile("d/b", "x")
-	f, err := s.fs.OpenReadWrite(s.path("d/b"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.OpenReadWrite(s.path("d/b")))
 	s.writeAt(f, "both", 0)
 	s.NoError(f.Close())
 	s.wantFile("a", "both")
@@ -373,8 +368,7 @@ func (s *suite) testList() {
 }
 
 func (s *suite) testSync() {
-	f, err := s.fs.Create(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Create(s.path("a")))
 	defer f.Close()
 	s.NoError(f.Sync())
 	s.writeAt(f, "x", 0)
@@ -413,8 +407,7 @@ func (s *suite) testFreeSpace() {
 }
 
 func (s *suite) testClosed() {
-	f, err := s.fs.Create(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Create(s.path("a")))
 	s.NoError(f.Close())
 	for op, do := range map[string]func() error{
 		"read":      func() error { _, err := f.ReadAt(make([]byte, 1), 0); return err },
@@ -433,11 +426,9 @@ func (s *suite) testClosed() {
 // testHandles checks that handles to the same file see each other's writes immediately.
 func (s *suite) testHandles() {
 	s.writeFile("a", "one")
-	r, err := s.fs.Open(s.path("a"))
-	s.NoError(err)
+	r := s.mustOpen(s.fs.Open(s.path("a")))
 	defer r.Close()
-	w, err := s.fs.OpenReadWrite(s.path("a"))
-	s.NoError(err)
+	w := s.mustOpen(s.fs.OpenReadWrite(s.path("a")))
 	defer w.Close()
 	s.writeAt(w, "two more", 0)
 	s.wantContent(r, "two more")
@@ -454,8 +445,7 @@ func (s *suite) testConcurrent() {
 		writes  = 50
 		size    = 100
 	)
-	f, err := s.fs.Create(s.path("a"))
-	s.NoError(err)
+	f := s.mustOpen(s.fs.Create(s.path("a")))
 	defer f.Close()
 	var wg sync.WaitGroup
 	for w := range writers {
