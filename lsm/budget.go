@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"runtime/debug"
@@ -55,9 +56,7 @@ const (
 // divideMemoryBudget fills in the unset memory options. If MemoryBytes is unset, the defaults are scaled down to
 // fit into the available bytes.
 func (o *Options) divideMemoryBudget(availableBytes int64) error {
-	if o.MaxMemtables == 0 {
-		o.MaxMemtables = defaultMaxMemtables
-	}
+	o.MaxMemtables = cmp.Or(o.MaxMemtables, defaultMaxMemtables)
 	m := o.MemoryBytes
 	if m != 0 && m < minMemoryBytes {
 		return fmt.Errorf("%w: MemoryBytes is %d, set at least %d", ErrInvalid, m, minMemoryBytes)
@@ -102,9 +101,7 @@ func (o *Options) divideMemoryBudget(availableBytes int64) error {
 			return fmt.Errorf("%w: MemoryBytes is %d, but %d memtables of %d, a log buffer of %d, a cache of %d and buffers need %d",
 				ErrInvalid, m, o.MaxMemtables, o.MemtableBytes, o.LogBufferBytes, max(o.CacheBytes, 0), others+max(o.CacheBytes, 1))
 		}
-		if o.CacheBytes == 0 {
-			o.CacheBytes = o.tableMemory
-		}
+		o.CacheBytes = cmp.Or(o.CacheBytes, o.tableMemory)
 	}
 	o.metadataBytes = o.tableMemory
 	if o.CacheBytes > 0 {

@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -52,9 +53,7 @@ func (t *Tree) quarantineCorruptTables() (first error) {
 		if err == nil {
 			continue
 		}
-		if first == nil {
-			first = err
-		}
+		first = cmp.Or(first, err)
 		t.mu.Lock()
 		t.mu.corrupt = append(t.mu.corrupt, f)
 		t.mu.Unlock()

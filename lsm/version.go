@@ -355,9 +355,7 @@ func groupIntoRuns(files []*tableFile) []*run {
 		r := runs[n-1]
 		r.files = append(r.files, f)
 		r.bytes += f.Bytes
-		if r.maxDot.Less(f.MaxDot) {
-			r.maxDot = f.MaxDot
-		}
+		r.maxDot = higherDot(r.maxDot, f.MaxDot)
 	}
 	return runs
 }

@@ -13,9 +13,6 @@ type Span struct{ Lo, Hi uint64 }
 // Contains reports whether the token is in the span.
 func (s Span) Contains(token uint64) bool { return s.Lo <= token && token <= s.Hi }
 
-// Overlaps reports whether s and x have a token in common.
-func (s Span) Overlaps(x Span) bool { return s.Lo <= x.Hi && x.Lo <= s.Hi }
-
 // Spans is an immutable set of tokens, stored as sorted spans that neither overlap nor touch.
 type Spans []Span
 

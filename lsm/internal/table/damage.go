@@ -1,6 +1,7 @@
 package table
 
 import (
+	"cmp"
 	"errors"
 
 	"example.com/kvstore/internal/base/defences"
@@ -44,9 +45,7 @@ func (r *Reader) FindDamage(interrupted func() error) (Damage, error) {
 			corrupt = append(corrupt, r.blockSpan(i))
 		case errors.Is(err, base.ErrUnreadable):
 			unreadable = append(unreadable, r.blockSpan(i))
-			if readErr == nil {
-				readErr = err
-			}
+			readErr = cmp.Or(readErr, err)
 		default:
 			return Damage{}, err
 		}

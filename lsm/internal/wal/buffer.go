@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sync"
@@ -303,9 +304,7 @@ func (b *Buffer) Signal() {
 // is called again, the first error is kept.
 func (b *Buffer) Close(err error) {
 	b.mu.Lock()
-	if b.mu.err == nil {
-		b.mu.err = err
-	}
+	b.mu.err = cmp.Or(b.mu.err, err)
 	b.mu.Unlock()
 	b.WakeSpaceWaiters()
 	b.Signal()
