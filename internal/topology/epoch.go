@@ -116,6 +116,11 @@ func (e *Epoch) withNewOwners(added []Member) (*Epoch, error) {
 	if err != nil {
 		return nil, err
 	}
+	return e.withMembersAndRing(members, r), nil
+}
+
+// withMembersAndRing returns the epoch after e with the given members and ring, and without standings or a move.
+func (e *Epoch) withMembersAndRing(members []Member, r *ring.Ring) *Epoch {
 	return &Epoch{
 		Cluster: e.Cluster,
 		Name:    e.Name,
@@ -126,7 +131,7 @@ func (e *Epoch) withNewOwners(added []Member) (*Epoch, error) {
 		Policy:  e.Policy,
 		Origin:  e.Origin,
 		Ring:    r,
-	}, nil
+	}
 }
 
 // withReplacedMembers returns the epoch after e in which nodes with new data directories replace the members with the
@@ -152,17 +157,7 @@ func (e *Epoch) withReplacedMembers(replacements []Member) (*Epoch, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Epoch{
-		Cluster: e.Cluster,
-		Name:    e.Name,
-		Number:  e.Number + 1,
-		Prev:    e.Hash(),
-		Members: members,
-		Sloppy:  e.Sloppy,
-		Policy:  e.Policy,
-		Origin:  e.Origin,
-		Ring:    r,
-	}, nil
+	return e.withMembersAndRing(members, r), nil
 }
 
 // Member returns the member with the given ID.
