@@ -3,6 +3,7 @@ package erase
 import (
 	"testing"
 
+	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/replica"
 )
 
@@ -15,6 +16,6 @@ func FuzzMessages(f *testing.F) {
 		if q, ok := decodeRequest(b); ok {
 			_ = stages[q.Stage]
 		}
-		_, _ = decodeReport(b)
+		_, _ = cluster.DecodeJSONReply[stageReport](b)
 	})
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/cluster"
 )
 
 func FuzzReportMessages(f *testing.F) {
@@ -13,7 +15,7 @@ func FuzzReportMessages(f *testing.F) {
 	f.Add([]byte(`{"Partitions":[3,-1]}`))
 	f.Add(append(make([]byte, 33), `{"HotKeys":{"1":{"key":{"base64":"?"}}}}`...))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		_, _ = decodeReportReply(b)
+		_, _ = cluster.DecodeJSONReply[reportReply](b)
 		q, err := decodeReportRequest(b)
 		if err != nil {
 			return
