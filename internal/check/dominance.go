@@ -2,7 +2,9 @@ package check
 
 import (
 	"cmp"
+	"maps"
 	"slices"
+	"time"
 
 	"example.com/kvstore/vclock"
 )
@@ -81,31 +83,24 @@ func (e *observedVersions) maxDot() vclock.Dot {
 func findVersionRegressions(rule string, allOps, ops []Op, isChecked func(*Op) bool) []Violation {
 	type opStartOrEnd struct {
 		i   int
+		at  time.Duration
 		end bool
 	}
 	var events []opStartOrEnd
 	for i := range ops {
 		if ops[i].Outcome == Applied && isChecked(&ops[i]) {
-			events = append(events, opStartOrEnd{i, false}, opStartOrEnd{i, true})
+			events = append(events, opStartOrEnd{i, ops[i].Start, false}, opStartOrEnd{i, ops[i].End, true})
 		}
 	}
 	slices.SortStableFunc(events, func(a, b opStartOrEnd) int {
-		ta := ops[a.i].Start
-		tb := ops[b.i].Start
-		if a.end {
-			ta = ops[a.i].End
-		}
-		if b.end {
-			tb = ops[b.i].End
-		}
-		if ta == tb && a.end != b.end {
+		if a.at == b.at && a.end != b.end {
 			// At equal times, starts sort before ends, so the calls count as concurrent.
 			if a.end {
 				return 1
 			}
 			return -1
 		}
-		return cmp.Compare(ta, tb)
+		return cmp.Compare(a.at, b.at)
 	})
 	var violations []Violation
 	var now observedVersions
@@ -163,10 +158,5 @@ func groupByKey(history []Op) [][]Op {
 	for _, o := range history {
 		keys[o.Key] = append(keys[o.Key], o)
 	}
-	var groups [][]Op
-	for _, ops := range keys {
-		groups = append(groups, ops)
-	}
-	slices.SortFunc(groups, func(a, b []Op) int { return cmp.Compare(a[0].Key, b[0].Key) })
-	return groups
+	return slices.SortedFunc(maps.Values(keys), func(a, b []Op) int { return cmp.Compare(a[0].Key, b[0].Key) })
 }

@@ -2,6 +2,7 @@ package clustercheck
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"example.com/kvstore/internal/check"
@@ -53,9 +54,7 @@ func ConvergenceViolations(nodes []NodeContents, owners func(key string) []strin
 		if n.Hints > 0 || n.Marks > 0 {
 			broken("", "node %s keeps %d hints and %d marks", n.Node, n.Hints, n.Marks)
 		}
-		for key := range n.Held {
-			keys = append(keys, key)
-		}
+		keys = slices.AppendSeq(keys, maps.Keys(n.Held))
 	}
 	slices.Sort(keys)
 	for _, key := range slices.Compact(keys) {

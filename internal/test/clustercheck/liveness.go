@@ -2,6 +2,7 @@ package clustercheck
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -73,12 +74,7 @@ func LivenessViolations(history []check.Op, e LivenessRequirements) []check.Viol
 			broken("%s: %d, at most %d was allowed", p.Name, p.Value, p.Limit)
 		}
 	}
-	var names []string
-	for name := range e.RequiredEvents {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, name := range names {
+	for _, name := range slices.Sorted(maps.Keys(e.RequiredEvents)) {
 		if e.RequiredEvents[name] == 0 {
 			broken("never: %s", name)
 		}

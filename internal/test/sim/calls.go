@@ -213,8 +213,8 @@ func ActorOf(t *testing.T, v kvstore.Version) uint64 {
 
 // ErrorOfBatchOp returns the error of a batch's i-th operation. If err is not a *kvstore.BatchError, it returns err.
 func ErrorOfBatchOp(err error, i int) error {
-	var e *kvstore.BatchError
-	if !errors.As(err, &e) {
+	e, ok := errors.AsType[*kvstore.BatchError](err)
+	if !ok {
 		return err
 	}
 	for _, f := range e.Failed {

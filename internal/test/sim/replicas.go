@@ -27,9 +27,7 @@ func CollectNodeContents(c *kvtest.Cluster) (all []clustercheck.NodeContents) {
 	c.T.Helper()
 	for _, n := range c.Running() {
 		r := clustercheck.NodeContents{Node: n.ID(), Held: LocalRecords(c, n.Index)}
-		s, err := n.DB().Status(ctx)
-		require.NoError(c.T, err)
-		for _, m := range s.Members {
+		for _, m := range Status(c, n.Index).Members {
 			r.Hints += m.Kept.Hints
 			r.Marks += m.Kept.Partitions
 		}
@@ -98,10 +96,8 @@ func CompactAndCountTombstones(c *kvtest.Cluster) (n int) {
 
 // CountIncompletePartitions returns the number of partitions that may be missing data, summed over the running nodes.
 func CountIncompletePartitions(c *kvtest.Cluster) (n int) {
-	for _, node := range c.Nodes() {
-		if db := node.DB(); db != nil {
-			n += db.Metrics().Incomplete
-		}
+	for _, node := range c.Running() {
+		n += node.DB().Metrics().Incomplete
 	}
 	return n
 }
@@ -112,9 +108,7 @@ func PendingHints(c *kvtest.Cluster) (hints, partitions int) {
 		if n.DB() == nil {
 			continue
 		}
-		s, err := n.DB().Status(ctx)
-		require.NoError(c.T, err)
-		for _, m := range s.Members {
+		for _, m := range Status(c, n.Index).Members {
 			hints += m.Kept.Hints
 			partitions += m.Kept.Partitions
 		}

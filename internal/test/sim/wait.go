@@ -46,8 +46,7 @@ func AwaitMembers(c *kvtest.Cluster, n int) {
 		epochs := map[uint64]bool{}
 		agreed := true
 		for _, node := range c.Nodes() {
-			s, err := node.DB().Status(ctx)
-			require.NoError(c.T, err)
+			s := Status(c, node.Index)
 			epochs[s.Epoch] = true
 			agreed = agreed && len(s.Members) == n
 		}
@@ -64,8 +63,7 @@ func AwaitFirstNodesJoined(c *kvtest.Cluster, n int) {
 	for deadline := c.Now() + time.Minute; ; time.Sleep(50 * time.Millisecond) {
 		all := true
 		for i := range n {
-			s, err := c.Node(i).DB().Status(ctx)
-			require.NoError(c.T, err)
+			s := Status(c, i)
 			all = all && len(s.Members) == n
 		}
 		if all {
