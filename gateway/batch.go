@@ -188,10 +188,7 @@ func (c *call) handleScan() error {
 		// granted to the group as a whole.
 		c.prefix = c.caller.Narrow(c.prefix)
 	}
-	opts, err := c.scanOptions()
-	if err != nil {
-		return err
-	}
+	opts := c.scanOptions()
 	if c.isMemoryBudgetExhausted() {
 		return room.ErrFull
 	}

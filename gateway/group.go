@@ -23,14 +23,9 @@ func joinKey(group *report.Text, name string) string {
 	return kvstore.Group(*group).Key(name)
 }
 
-// splitKey is the inverse of joinKey.
-func splitKey(key string) (group *report.Text, name report.Text) {
-	return itemjson.SplitGroupKey(key)
-}
-
 // urlPathForKey returns the URL suffix that names key after a route such as /kv/.
 func urlPathForKey(key string) string {
-	group, name := splitKey(key)
+	group, name := itemjson.SplitGroupKey(key)
 	if group == nil {
 		return url.PathEscape(key)
 	}
@@ -48,7 +43,7 @@ func (p *params) prefixKeyWithGroup() error {
 }
 
 // scanOptions returns the options for a scan: its consistency level, group, prefix and cursor.
-func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
+func (p *params) scanOptions() []kvstore.ScanOption {
 	opts := []kvstore.ScanOption{p.level, kvstore.Prefix(p.prefix)}
 	cursorGroup := p.cursorGroup
 	if p.group != nil {
@@ -57,7 +52,7 @@ func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 			cursorGroup = p.group
 		}
 	}
-	return append(opts, kvstore.Cursor(joinKey(cursorGroup, p.cursor))), nil
+	return append(opts, kvstore.Cursor(joinKey(cursorGroup, p.cursor)))
 }
 
 // A batchKey is one key of a batch read. In JSON it is either a plain key or {"group":"...","key":"..."}.
