@@ -6,9 +6,8 @@ import (
 	"math/bits"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
+	"example.com/kvstore/internal/access"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/wording"
 	"example.com/kvstore/internal/cluster"
@@ -60,7 +59,7 @@ func (o *Options) validate() error {
 	}
 	for _, n := range []struct{ option, name string }{{"{Options.NodeID|--node-id}", o.NodeID}, {"{Options.Cluster|--cluster}", o.Cluster},
 		{"{Options.Zone|--zone}", o.Zone}, {"{Options.DataCenter|--data-center}", o.DataCenter}} {
-		if !isPrintableAndTrimmed(n.name) {
+		if !access.IsPrintableLine(n.name) {
 			return errs.Invalidf("%s is %q; use printable characters, without blanks at either end", wording.Of(n.option), n.name)
 		}
 	}
@@ -115,11 +114,6 @@ const (
 	maxNameBytes   = 128
 	maxMemoryBytes = min(1<<40, math.MaxInt/2) // less on 32-bit systems
 )
-
-// isPrintableAndTrimmed reports whether s is printable and has no surrounding white space. The empty string is valid.
-func isPrintableAndTrimmed(s string) bool {
-	return utf8.ValidString(s) && strings.TrimSpace(s) == s && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
-}
 
 // trimErrInvalidPrefix returns the message of err without the ErrInvalid prefix, for use inside another ErrInvalid.
 func trimErrInvalidPrefix(err error) string {

@@ -91,10 +91,7 @@ func Check(backupDirs []string, o *Options) (Set, error) {
 		return Set{}, errs.Invalidf("name at least one directory to check")
 	}
 	o = cmp.Or(o, &Options{})
-	fsys := o.FS
-	if fsys == nil {
-		fsys = vfs.OS
-	}
+	fsys := cmp.Or(o.FS, vfs.OS)
 	cold := o.ColdDir
 	if fsys == vfs.OS {
 		backupDirs = filename.ToPortableNames(backupDirs)

@@ -250,12 +250,7 @@ func (g *Gossip) pingSeeds() {
 
 // hasLiveMemberAt reports whether addr belongs to this node or to another live member.
 func (g *Gossip) hasLiveMemberAt(addr string) bool {
-	for _, m := range g.members {
-		if m.addr == addr && m.state == Alive {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(g.members, func(m *member) bool { return m.addr == addr && m.state == Alive })
 }
 
 // SetMeta replaces this node's metadata with a copy of meta, which then spreads by gossip. It returns an error and

@@ -106,11 +106,11 @@ func newGrantIndex(grants []Grant, reservedSecrets []string) (*grantIndex, error
 }
 
 func validateGrantFields(g *Grant) *GrantError {
-	if g.Name == "" || len(g.Name) > maxNameBytes || !isPrintableLine(g.Name) {
+	if g.Name == "" || len(g.Name) > maxNameBytes || !IsPrintableLine(g.Name) {
 		return &GrantError{Field: "name",
 			Why: fmt.Sprintf("give a name of 1 to %d bytes, in printable characters and without blanks at either end", maxNameBytes)}
 	}
-	if !isPrintableLine(g.Subject) {
+	if !IsPrintableLine(g.Subject) {
 		return &GrantError{Field: "subject", Why: "use printable characters, without blanks at either end"}
 	}
 	return cmp.Or(validatePrefixes("read", g.Read), validatePrefixes("write", g.Write))
@@ -137,7 +137,7 @@ func (p *grantIndex) addTokens(tokens []string, r *rights, reservedSecrets []str
 		fault := &GrantError{Field: "tokens", Item: i}
 		d := hashToken(token)
 		switch holder := p.byToken.find(&d); {
-		case token == "" || len(token) > maxTokenBytes || !isPrintableLine(token):
+		case token == "" || len(token) > maxTokenBytes || !IsPrintableLine(token):
 			fault.Why = fmt.Sprintf("a token is one line of 1 to %d bytes, in printable characters", maxTokenBytes)
 		case secret.TooShortForFIPS(token):
 			fault.Why = fmt.Sprintf("under GODEBUG=fips140=only, a token has at least %d bytes", secret.MinFIPSBytes)
@@ -159,8 +159,8 @@ func (p *grantIndex) addTokens(tokens []string, r *rights, reservedSecrets []str
 	return nil
 }
 
-// isPrintableLine reports whether s is safe to use in an HTTP header and in a log line.
-func isPrintableLine(s string) bool {
+// IsPrintableLine reports whether s is safe to use in an HTTP header and in a log line.
+func IsPrintableLine(s string) bool {
 	return utf8.ValidString(s) && strings.TrimSpace(s) == s && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 

@@ -114,12 +114,10 @@ func (q *CallbackQueue) Flush() {
 func (q *CallbackQueue) DroppedCount() uint64 { return q.dropped.Load() }
 
 func waitForClose(done <-chan struct{}, timeout time.Duration) (closedInTime bool) {
-	timer := time.NewTimer(timeout)
-	defer timer.Stop()
 	select {
 	case <-done:
 		return true
-	case <-timer.C:
+	case <-time.After(timeout):
 		return false
 	}
 }

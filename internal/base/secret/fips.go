@@ -5,6 +5,7 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"hash"
+	"slices"
 )
 
 // MinFIPSBytes is the minimum length of a key under GODEBUG=fips140=only.
@@ -13,12 +14,8 @@ const MinFIPSBytes = 14
 // TooShortForFIPS reports whether GODEBUG=fips140=only is in force and forbids one of the secrets as a key. It ignores
 // empty secrets, which are not set.
 func TooShortForFIPS(secrets ...string) bool {
-	for _, s := range secrets {
-		if fips140.Enforced() && s != "" && len(Bare(s)) < MinFIPSBytes {
-			return true
-		}
-	}
-	return false
+	isTooShort := func(s string) bool { return s != "" && len(Bare(s)) < MinFIPSBytes }
+	return fips140.Enforced() && slices.ContainsFunc(secrets, isTooShort)
 }
 
 // NewMAC returns an HMAC-SHA256. Unlike hmac.New, it does not panic at a short key under GODEBUG=fips140=only. A node
