@@ -111,7 +111,7 @@ func (s *site) sound(disk *vfs.Mem) []string {
 // restored gives the keys and values of a source.
 func (s *site) restored(source string) map[string]string {
 	disk := s.disk.CrashSynced()
-	require.NoError(s, kvstore.Restore("restored", []string{source}, &kvstore.RestoreOptions{FS: disk, Strict: true}))
+	require.NoError(s, kvstore.Restore("restored", []string{source}, &kvstore.RestoreOptions{FS: disk}))
 	db, err := kvstore.Open("restored", &kvstore.Options{FS: disk, MemoryBytes: 8 << 20})
 	require.NoError(s, err)
 	defer db.Close()

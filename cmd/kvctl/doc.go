@@ -115,7 +115,7 @@
 //	reports.go        top, slow and usage
 //	members.go        plan, change, abort, leave, remove and recover
 //	members_wait.go   wait
-//	maintenance.go    repair and upgrade
+//	repair.go         repair
 //	compact.go        compact
 //	bench.go          bench
 //

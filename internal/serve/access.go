@@ -61,7 +61,7 @@ func authorize(q *wire.Request) error {
 	name := q.Op.String()
 	switch {
 	case name == "":
-		return errs.Invalidf("operation %d is none for clients; the node may be older than the client", q.Op)
+		return errs.Invalidf("this node does not support the client's operation %d; use the same release for the client and the node", q.Op)
 	case q.Op == wire.Scan:
 		return caller.Check(name, q.Op.RequiredPermission(), string(q.Value))
 	case q.Op != wire.GetMany && q.Op != wire.Apply:

@@ -24,6 +24,10 @@ func TestEveryOperationHasAClass(t *testing.T) {
 	require.Contains(t, names, "BackupIncremental")
 	for i, name := range names {
 		op := AwaitLayout + Op(i)
+		if name == "_" {
+			require.Empty(t, op.String())
+			continue
+		}
 		require.NotZero(t, op.RequiredPermission(), "give %s its line in operations", name)
 		require.NotEmpty(t, op.String(), name)
 	}

@@ -83,11 +83,9 @@ func TestCheckMinorityOfOwners(t *testing.T) {
 			require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
 			require.ErrorContains(c.T, err, "64 of 64 partitions have only a minority")
 			require.Zero(c.T, set.AsOf)
-			for _, o := range []kvstore.RestoreOptions{{}, {Strict: true}} {
-				_, err = s.try(o, from...)
-				require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
-				require.ErrorContains(c.T, err, "RestoreOptions.AllowPartial")
-			}
+			_, err = s.try(kvstore.RestoreOptions{}, from...)
+			require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
+			require.ErrorContains(c.T, err, "RestoreOptions.AllowPartial")
 		}
 		warnings := func(from ...string) string {
 			var log strings.Builder
@@ -106,8 +104,6 @@ func TestCheckMinorityOfOwners(t *testing.T) {
 		set, err = s.check(away, first)
 		require.NoError(c.T, err)
 		require.WithinRange(c.T, set.AsOf, began.Add(-2*time.Minute), began.Add(-30*time.Second), "the older one counts")
-		_, err = s.try(kvstore.RestoreOptions{Strict: true, AllowPartial: true}, first)
-		require.ErrorIs(c.T, err, kvstore.ErrInvalid)
 	})
 }
 

@@ -63,7 +63,7 @@ func TestIncrementalOfFormerMember(t *testing.T) {
 		}
 		require.Equal(c.T, []string{"kept"}, scannedKeys(c.T, s.restore(kvstore.Options{}, all...)))
 
-		disk, err := s.try(kvstore.RestoreOptions{Before: morning, Strict: true}, all...)
+		disk, err := s.try(kvstore.RestoreOptions{Before: morning}, all...)
 		require.NoError(c.T, err)
 		db := launch.Open(c.T, "/new", &kvstore.Options{FS: disk, MemoryBytes: 1 << 20})
 		launch.AwaitReady(c.T, db)

@@ -144,7 +144,7 @@ var changeRows = []row{
 				sources = append(sources, fmt.Sprint("/n", i))
 			}
 			w.stop(3)
-			w.NoError(w.restoreCopies(kvstore.RestoreOptions{Strict: true}, sources...))
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, sources...))
 			w.settings[5].Seeds = nil
 			w.start(5)
 		},

@@ -44,7 +44,7 @@ func (w *world) relyOnSeries(dir string) {
 	w.ElementsMatch([]string{".backups.lock", path.Base(last.Dir)}, names)
 	w.end(0)
 	w.copyDir(w.kept[0], dir, w.Node(5).Disk(), dir)
-	w.NoError(w.restoreCopies(kvstore.RestoreOptions{Strict: true}, dir))
+	w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, dir))
 	w.settings[5].Seeds = nil
 	w.start(5)
 }

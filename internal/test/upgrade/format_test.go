@@ -65,8 +65,6 @@ func TestNewClusterHasNewestFormat(t *testing.T) {
 		formed := statusOf(c, 0)
 		require.LessOrEqual(c.T, formed.Epoch, uint64(3), "one epoch for each node")
 		require.NotContains(c.T, formed.String(), "format")
-		require.NoError(c.T, c.Node(1).DB().Upgrade(c.T.Context()))
-		require.Equal(c.T, formed.Epoch, statusOf(c, 1).Epoch)
 
 		putKey(c, 0, "before")
 		c.Restart(3)

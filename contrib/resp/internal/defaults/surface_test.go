@@ -29,9 +29,9 @@ var outsideTable = map[string]string{
 		kvstore.WithSession client.Dial
 		DB.AbortChange DB.Addr DB.AwaitSafeToStop DB.Change DB.Close DB.ForceRecoverWithDataLoss DB.Health
 		DB.KeepsSiblings DB.Leave DB.Loads DB.MeasureLatencies DB.Metrics DB.Plan DB.Ready DB.Remove DB.Ring
-		DB.SetGrants DB.Settings DB.Shutdown DB.Status DB.Time DB.Upgrade
+		DB.SetGrants DB.Settings DB.Shutdown DB.Status DB.Time
 		Client.AbortChange Client.Change Client.Close Client.Metrics Client.Node Client.Plan Client.Ready Client.Remove Client.Ring
-		Client.Status Client.Upgrade
+		Client.Status
 		DB.HotKeys DB.SlowCalls Client.HotKeys Client.SlowCalls
 		Node.AwaitSafeToStop Node.Change Node.ForceRecoverWithDataLoss Node.ID Node.Leave Node.Status
 		Group.Key Lock.Context Lock.Lost Lock.Token Mirror.Age Mirror.Close Mirror.Err

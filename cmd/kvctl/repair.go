@@ -56,21 +56,3 @@ func repairCommand(out *output) *cobra.Command {
 		}, text))
 	})
 }
-
-func upgradeCommand(out *output) *cobra.Command {
-	return withCluster(&cobra.Command{
-		Use: "upgrade", Args: argCountBetween(0, 0), Short: "Wait until the cluster is in the newest format",
-		Long: `A cluster that was formed by version 0.3.0 or older switches to the newest format by itself, before
-any node is ready. This command waits for that.`,
-		Example: "  kvctl upgrade",
-	}, out, func(ctx context.Context, r *remote, _ []string) error {
-		if err := r.Upgrade(ctx); err != nil {
-			return err
-		}
-		s, err := r.Status(ctx)
-		if err != nil {
-			return err
-		}
-		return out.printResult(jsonObject{"done": true, "format": s.Format, "begun": false}, fmt.Sprintf("the cluster is in format %d already", s.Format))
-	})
-}
