@@ -25,7 +25,6 @@ func TestOverloadMarkSparesLongerTimeouts(t *testing.T) {
 		mark := decodeFlags(stored).overload
 		require.True(t, mark.appliesTo(2*time.Second))
 		require.False(t, mark.appliesTo(3*time.Second))
-		require.Regexp(t, ` overloaded-until=\d+$`, string(stored.Value), "version 0.7.0 must be able to read it")
 	})
 }
 

@@ -114,8 +114,8 @@ func (p *queuePosition) joinOrRenewQueue(ctx context.Context) {
 	}
 	p.overflow.renewArrivalCounterIfDue(ctx)
 	if p.queue.serving {
-		// This waiter is next in line, so treat it as the head of the front queue and add it there too. Callers
-		// running release 0.6.0 or older see only the front queue, and could otherwise keep overtaking it.
+		// This waiter is next in line, so treat it as the head of the front queue and add it there too. Nobody
+		// else renews the front queue while the lock is held, and new callers would overtake this waiter if it expired.
 		p.front.waitersAhead = 0
 		p.front.mayBeListed = true
 		p.front.addOrRenewEntry(ctx)

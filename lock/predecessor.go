@@ -106,7 +106,7 @@ func (c *contender) recordEarlierWaiters(index int64, it kvstore.Item) (hasEarli
 	if index == frontIndex {
 		p.serving = true
 		// Count only the waiters that arrived before this contender. The lock's first queue may also contain later
-		// arrivals, because older versions of kvstore put all their waiters there.
+		// arrivals, who joined it after it had expired or while they could not read the arrival counter.
 		p.waiters = countEntriesAhead(entries, c.front.self.ticket)
 	}
 	if p.waiters == 0 {

@@ -53,10 +53,10 @@ func TestWithdrawnWaitersTakeIdleLockAfterOverload(t *testing.T) {
 			waiters.add(t, within(t, timeout), db, i)
 			time.Sleep(arrivalGap)
 		}
-		// Timeouts behind a slow holder leave no mark, so set one as version 0.7.0 would.
+		// Timeouts behind a slow holder leave no mark, so set one.
 		time.Sleep(5 * time.Second)
 		_, err := db.Update(ctx, name+".lock-queue", func(it kvstore.Item) ([]byte, error) {
-			mark := fmt.Appendf(nil, " overloaded-until=%d\n", time.Now().Add(6*time.Second).UnixMilli())
+			mark := fmt.Appendf(nil, " timeout=10000 overloaded-until=%d\n", time.Now().Add(6*time.Second).UnixMilli())
 			return bytes.Replace(it.Value, []byte("\n"), mark, 1), nil
 		}, kvstore.KeepTTL)
 		require.NoError(t, err)
