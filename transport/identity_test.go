@@ -68,38 +68,45 @@ func TestIdentityVersions(t *testing.T) {
 }
 
 func TestRefusalNamesTheSideToUpgrade(t *testing.T) {
-	current := Identity{Node: "new", Features: 0xf8, Release: 11_000}
+	current := Identity{Node: "new", Features: 0xf8, Release: 12_000}
 	for _, old := range []Identity{
-		{Node: "old", Features: 0x08, Release: 10_000},
 		{Node: "old", Features: 0x08, Release: 11_000},
+		{Node: "old", Features: 0x08, Release: 12_000},
 	} {
 		_, err := current.Version(old)
 		require.ErrorContains(t, err, `upgrade the node "old"`)
 		_, err = old.Version(current)
 		require.ErrorContains(t, err, `upgrade the node "old"`)
 	}
-	_, err := current.Version(Identity{Node: "last release", Features: 0xf8, Release: 10_000})
+	_, err := current.Version(Identity{Node: "last release", Features: 0xf8, Release: 11_000})
 	require.NoError(t, err)
 }
 
-func TestHandshakeRefusesOnlyNodesThatAreTooOld(t *testing.T) {
+func TestHandshakeRefusesOnlyReleasesThatAreTooOld(t *testing.T) {
 	node := func(name string, release uint32) *Config {
 		return &Config{Identity: func() Identity { return Identity{Node: name, Release: release} }, Clients: Clients{Open: true}}
 	}
 	client := func(release uint32) *Config {
 		return &Config{Identity: func() Identity { return Identity{Release: release} }, AsClient: true}
 	}
+	const (
+		oldNode   = `the node "old" runs release 0.10.0 or older; upgrade all nodes to 0.11.0 first`
+		oldClient = "the client runs release 0.9.0 or older; upgrade the client"
+	)
 	for name, c := range map[string]struct {
 		dialer, acceptor *Config
-		refused          bool
+		refusal          string
 	}{
-		"a node dials 0.9.0":    {node("new", 11_000), node("old", 0), true},
-		"0.9.0 dials a node":    {node("old", 0), node("new", 11_000), true},
-		"a client dials 0.9.0":  {client(11_000), node("old", 0), true},
-		"a client of 0.9.0":     {client(0), node("new", 11_000), false},
-		"a node dials 0.10.0":   {node("new", 11_000), node("last", 10_000), false},
-		"0.10.0 dials a node":   {node("last", 10_000), node("new", 11_000), false},
-		"a client dials 0.10.0": {client(11_000), node("last", 10_000), false},
+		"a node dials 0.9.0":    {node("new", 12_000), node("old", 0), oldNode},
+		"0.9.0 dials a node":    {node("old", 0), node("new", 12_000), oldNode},
+		"a client of 0.9.0":     {client(0), node("new", 12_000), oldClient},
+		"a node dials 0.10.0":   {node("new", 12_000), node("old", 10_000), oldNode},
+		"0.10.0 dials a node":   {node("old", 10_000), node("new", 12_000), oldNode},
+		"a client dials 0.10.0": {client(12_000), node("old", 10_000), oldNode},
+		"a client of 0.10.0":    {client(10_000), node("new", 12_000), ""},
+		"a node dials 0.11.0":   {node("new", 12_000), node("last", 11_000), ""},
+		"0.11.0 dials a node":   {node("last", 11_000), node("new", 12_000), ""},
+		"a client dials 0.11.0": {client(12_000), node("last", 11_000), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			here, there := net.Pipe()
@@ -112,12 +119,12 @@ func TestHandshakeRefusesOnlyNodesThatAreTooOld(t *testing.T) {
 			_, dialErr := handshake(here, c.dialer, true)
 			here.Close()
 			for _, err := range []error{dialErr, <-accepted} {
-				if !c.refused {
+				if c.refusal == "" {
 					require.NoError(t, err)
 					continue
 				}
 				require.ErrorIs(t, err, ErrVersion)
-				require.ErrorContains(t, err, `the node "old" runs release 0.9.0 or older; upgrade all nodes from 0.9.0 to 0.10.0 first`)
+				require.ErrorContains(t, err, c.refusal)
 			}
 		})
 	}
@@ -125,8 +132,8 @@ func TestHandshakeRefusesOnlyNodesThatAreTooOld(t *testing.T) {
 
 func TestSideBelowALaterMinimumSaysToUpgradeItself(t *testing.T) {
 	for want, cfg := range map[string]*Config{
-		`upgrade the node "here"`: {Identity: func() Identity { return Identity{Node: "here", Release: 10_000} }},
-		"upgrade the client":      {Identity: func() Identity { return Identity{Release: 10_000} }, AsClient: true},
+		`upgrade the node "here"`: {Identity: func() Identity { return Identity{Node: "here", Release: 11_000} }},
+		"upgrade the client":      {Identity: func() Identity { return Identity{Release: 11_000} }, AsClient: true},
 	} {
 		here, there := net.Pipe()
 		refused := make(chan struct{})
@@ -134,7 +141,7 @@ func TestSideBelowALaterMinimumSaysToUpgradeItself(t *testing.T) {
 			defer close(refused)
 			defer there.Close()
 			readHello(there)
-			later, _ := appendHello(nil, hello{flags: flagClient, identity: Identity{Node: "there", Release: 12_000}})
+			later, _ := appendHello(nil, hello{identity: Identity{Node: "there", Release: 13_000}})
 			there.Write(later)
 			io.ReadFull(there, make([]byte, proofBytes))
 			sendProofOrRefusal(there, ErrVersion, nil)

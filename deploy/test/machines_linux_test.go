@@ -28,8 +28,6 @@ type machine struct {
 	unit       map[string]string
 	service    func(line string) *exec.Cmd
 	node       *process
-	// beforeStop, if set, is called before the unit stops.
-	beforeStop func()
 }
 
 const machinePath = "PATH=/run/stand-ins:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -226,9 +224,6 @@ func (m *machine) systemctl(command string) error {
 		m.readUnit()
 		m.start()
 	case "restart kvstore":
-		if m.beforeStop != nil {
-			m.beforeStop()
-		}
 		if err := m.stop(); err != nil {
 			return err
 		}

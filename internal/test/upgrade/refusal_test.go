@@ -13,7 +13,7 @@ import (
 
 // refusalOf returns the advice with which the present version refuses the old node n.
 func refusalOf(n *node) string {
-	return fmt.Sprintf("the node %q runs release 0.9.0 or older; upgrade all nodes from 0.9.0 to 0.10.0 first", n.ID)
+	return fmt.Sprintf("the node %q runs release 0.10.0 or older; upgrade all nodes to 0.11.0 first", n.ID)
 }
 
 // whyNotReady requires that n does not become ready, and returns the reason.
@@ -55,7 +55,7 @@ func testNewNodesWithOldSeed(t *testing.T, before, after build) {
 	kept.check(t, joiners[0])
 }
 
-// Empty nodes of the old version are refused by a new seed, which logs why. It serves the old version's clients.
+// Empty nodes of the old version are refused by a new seed, which logs why.
 func testOldNodesWithNewSeed(t *testing.T, before, after build) {
 	seed, joiners, kept := startRefusedJoiners(t, after, before)
 	for _, n := range joiners {
@@ -63,8 +63,7 @@ func testOldNodesWithNewSeed(t *testing.T, before, after build) {
 	}
 	log, err := os.ReadFile(seed.process.LogFile)
 	require.NoError(t, err)
-	require.Contains(t, string(log), "runs release 0.9.0 or older; upgrade all nodes")
-	require.EqualValues(t, 1, joiners[0].must(t, question{Do: "dial", Key: "clients", Value: seed.Listen, Delta: 1}).Count)
+	require.Contains(t, string(log), "runs release 0.10.0 or older; upgrade all nodes")
 	awaitAll(t, []*node{seed})
 
 	for _, n := range joiners {

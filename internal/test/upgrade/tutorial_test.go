@@ -25,17 +25,15 @@ import (
 	"example.com/kvstore/internal/test/launch"
 )
 
-// TestTutorialFailsNoRequestInARollingRestart replaces the tutorial's program of 0.10.0, which is in testdata/tutorial,
-// with the present one, and then restarts that. Callers never retry.
+// TestTutorialFailsNoRequestInARollingRestart replaces the tutorial's program of the last release with the present
+// one, and then restarts that. Callers never retry.
 func TestTutorialFailsNoRequestInARollingRestart(t *testing.T) {
 	skipUnlessThorough(t)
-	// A busy machine can suspend the balancer for seconds, and it must still notice a stop before the drain ends.
-	const drain = "6s"
-	before := launch.BuildAgainstRelease(t, "testdata/tutorial", "0.10.0")
-	after := buildTutorial(t)
+	before := launch.BuildAgainstRelease(t, extractTutorial(t, launch.UnpackRelease(t, lastRelease)), lastRelease)
+	after := launch.BuildAgainstSource(t, extractTutorial(t, root), root)
 	instances := newNotesProcesses(t)
 	for _, in := range instances {
-		in.start(t, exec.Command(before, "-http", in.http, "-drain", drain))
+		in.start(t, before)
 	}
 	b := newBalancer(t, instances)
 	for _, in := range instances {
@@ -43,16 +41,13 @@ func TestTutorialFailsNoRequestInARollingRestart(t *testing.T) {
 	}
 	stopLoad := b.load(t)
 
-	for _, isUpgrade := range []bool{true, false} {
+	for range 2 {
 		for _, in := range instances {
 			b.awaitNotes(t, 100)
-			// The old program passes /readyz while it drains, so it relies on the platform to withdraw it.
-			in.withdrawn.Store(isUpgrade)
 			require.NoError(t, in.process.Signal(syscall.SIGTERM))
 			require.NoError(t, in.process.Wait())
 			require.Eventually(t, func() bool { return !in.ready.Load() }, time.Minute, time.Millisecond)
-			in.withdrawn.Store(false)
-			in.start(t, exec.Command(after), "KVSTORE_HTTP="+in.http, "KVSTORE_DRAIN="+drain, "KVSTORE_OWNERS=3", "KVSTORE_PERSISTENT=true")
+			in.start(t, after)
 			in.awaitReady(t)
 		}
 	}
@@ -65,17 +60,17 @@ func TestTutorialFailsNoRequestInARollingRestart(t *testing.T) {
 	t.Logf("%d notes were written and read back", b.notes.Load())
 }
 
-// buildTutorial builds the program of docs/tutorial.md.
-func buildTutorial(t *testing.T) (program string) {
-	page, err := os.ReadFile("../../../docs/tutorial.md")
+// extractTutorial writes the program of a source tree's docs/tutorial.md to a new directory.
+func extractTutorial(t *testing.T, tree string) (dir string) {
+	page, err := os.ReadFile(filepath.Join(tree, "docs", "tutorial.md"))
 	require.NoError(t, err)
-	dir := filepath.Join(t.TempDir(), "notes")
+	dir = filepath.Join(t.TempDir(), "notes")
 	require.NoError(t, os.Mkdir(dir, 0o755))
 	saved := regexp.MustCompile("(?s)Save this as `(notes.go|main.go)`:\n\n```go\n(.*?)```")
 	for _, file := range saved.FindAllSubmatch(page, -1) {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, string(file[1])), file[2], 0o644))
 	}
-	return launch.BuildAgainstSource(t, dir, "../../..")
+	return dir
 }
 
 // A notesProcess is one of the tutorial's three processes.
@@ -84,8 +79,7 @@ type notesProcess struct {
 	env        []string
 	process    *launch.Process
 	// ready holds the result of the last probe.
-	ready     atomic.Bool
-	withdrawn atomic.Bool
+	ready atomic.Bool
 }
 
 func newNotesProcesses(t *testing.T) (all []*notesProcess) {
@@ -97,13 +91,18 @@ func newNotesProcesses(t *testing.T) (all []*notesProcess) {
 			"KVSTORE_DIR=" + t.TempDir(),
 			"KVSTORE_LISTEN=" + listen,
 			"KVSTORE_SEEDS=" + strings.Join(seeds, ","),
+			"KVSTORE_OWNERS=3",
+			"KVSTORE_PERSISTENT=true",
+			// A busy machine can suspend the balancer for seconds, and it must still notice a stop before the drain ends.
+			"KVSTORE_DRAIN=6s",
 		}})
 	}
 	return all
 }
 
-func (in *notesProcess) start(t *testing.T, cmd *exec.Cmd, env ...string) {
-	cmd.Env = append(env, in.env...)
+func (in *notesProcess) start(t *testing.T, program string) {
+	cmd := exec.Command(program)
+	cmd.Env = append([]string{"KVSTORE_HTTP=" + in.http}, in.env...)
 	in.process = launch.Start(t, in.name, cmd)
 }
 
@@ -180,7 +179,7 @@ func (b *balancer) check(note int64) error {
 
 func (b *balancer) request(method string, note int64, text string) (string, error) {
 	for _, i := range rand.Perm(len(b.instances)) {
-		if in := b.instances[i]; !in.withdrawn.Load() && in.ready.Load() {
+		if in := b.instances[i]; in.ready.Load() {
 			return b.send(in, method, fmt.Sprint("/notes/", note), text)
 		}
 	}

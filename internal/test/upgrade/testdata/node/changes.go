@@ -20,9 +20,6 @@ func init() {
 		"weigh member": func(ctx context.Context, db *kvstore.DB, q question) (answer, error) {
 			return change(ctx, db, kvstore.Change{Weights: map[string]float64{q.Value: float64(q.Delta)}})
 		},
-		"remove member": func(ctx context.Context, db *kvstore.DB, q question) (answer, error) {
-			return answer{}, db.Remove(ctx, q.Value)
-		},
 		"leave": func(ctx context.Context, db *kvstore.DB, _ question) (answer, error) {
 			return answer{}, db.Leave(ctx)
 		},

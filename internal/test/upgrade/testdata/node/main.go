@@ -27,10 +27,8 @@ type config struct {
 	Proxy           bool
 	// Archive and RestoreFrom are directories. A version without archives ignores them.
 	Archive, RestoreFrom string
-	// Only owners.go uses these.
-	Owners, Expect int
-	Persistent     bool
-	MoveRate       int64
+	// Only expect.go uses this.
+	Expect int
 }
 
 type question struct {
