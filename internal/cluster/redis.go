@@ -17,7 +17,6 @@ func (c *Cluster) passToRedis(r Request) {
 		(*serve)(r)
 		return
 	}
-	// This differs from the answer of an older node, which may serve Redis although it does not know the message.
 	r.ReplyWithStatus(replica.NotOwner)
 }
 

@@ -19,7 +19,7 @@ const agreementsAfterMismatch = 100
 // a second round trip to another data centre costs far more than a table read.
 func allReplyWithChecksums(targets []cluster.Target) bool {
 	return !slices.ContainsFunc(targets, func(t cluster.Target) bool {
-		return t.Local() || !t.Near || !t.RepliesWithChecksums()
+		return t.Local() || !t.Near || !t.HasConnected()
 	})
 }
 

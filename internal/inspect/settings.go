@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
@@ -96,15 +95,14 @@ func (p *Profiles) MismatchedSettings() (membersBySetting map[string][]string) {
 }
 
 // DescribeDifference lists the values of a setting with their members, as in "1s at n0 and n1; never at n2". It returns ""
-// if all agree, or while a rolling change may be in progress. A member that omits the setting counts as having the value
-// ifOmitted, unless that is empty.
-func (p *Profiles) DescribeDifference(name, ifOmitted string) string {
+// if all agree, or while a rolling change may be in progress. A member that omits the setting is skipped.
+func (p *Profiles) DescribeDifference(name string) string {
 	if p == nil || !p.isQuiet {
 		return ""
 	}
 	membersByValue := map[string][]string{}
 	for _, id := range slices.Sorted(maps.Keys(p.reports)) {
-		if value := cmp.Or(strings.Join(p.reports[id].Settings[name], ","), ifOmitted); value != "" {
+		if value := strings.Join(p.reports[id].Settings[name], ","); value != "" {
 			membersByValue[value] = append(membersByValue[value], id)
 		}
 	}

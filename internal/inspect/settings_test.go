@@ -12,13 +12,14 @@ import (
 	"example.com/kvstore/ring"
 )
 
-func TestDifferenceBesideAnOlderMember(t *testing.T) {
-	current := settingsReport{Settings: Settings{"Version": {"v2"}, "Sync": {"always"}}}
-	p := &Profiles{isQuiet: true, reports: map[string]settingsReport{"n0": current, "n1": {}, "n2": current}}
-	require.Equal(t, "older at n1; v2 at n0 and n2", p.DescribeDifference("Version", "older"))
-	require.Empty(t, p.DescribeDifference("Sync", ""))
+func TestDifferenceSkipsAMemberWithoutTheSetting(t *testing.T) {
+	owner := settingsReport{Settings: Settings{"Version": {"v2"}, "Sync": {"always"}}}
+	proxy := settingsReport{Settings: Settings{"Version": {"v1"}}}
+	p := &Profiles{isQuiet: true, reports: map[string]settingsReport{"n0": owner, "n1": proxy, "n2": owner}}
+	require.Equal(t, "v1 at n1; v2 at n0 and n2", p.DescribeDifference("Version"))
+	require.Empty(t, p.DescribeDifference("Sync"))
 	p.isQuiet = false
-	require.Empty(t, p.DescribeDifference("Version", "older"))
+	require.Empty(t, p.DescribeDifference("Version"))
 }
 
 func TestAnswerOfAMemberThatHasJustJoined(t *testing.T) {

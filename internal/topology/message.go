@@ -109,7 +109,7 @@ type message struct {
 	terms Terms
 }
 
-// formatsRead says that the sender reads the epoch formats 2, 3 and 4. Version 0.10.0 requires it.
+// formatsRead says that the sender reads the epoch formats 2, 3 and 4. Release 0.11.0 requires it.
 const formatsRead = "\x01\x01\x01"
 
 func (m *message) listsFormats() bool {
