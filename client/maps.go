@@ -14,8 +14,7 @@ func (c *Client) Map(key string) kvstore.Map {
 	return kvstore.MergeableBy(remoteMapBackend{c}).Map(key)
 }
 
-// A remoteMapBackend is the backend of the client's maps. It lets a node send one field instead of the whole map,
-// except while kvtest records the client's calls and needs their full values.
+// A remoteMapBackend is the backend of the client's maps. It lets a node send one field instead of the whole map.
 type remoteMapBackend struct{ client *Client }
 
 func (b remoteMapBackend) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
@@ -37,7 +36,7 @@ func (b remoteMapBackend) GetField(
 	ctx context.Context, key string, f crdt.Field, opts []kvstore.GetOption,
 ) (kvstore.Item, error) {
 	c := b.client
-	if r, _ := c.callRecordersForTests(ctx); r != nil || len(f.Name) > crdt.MaxNameBytes {
+	if len(f.Name) > crdt.MaxNameBytes {
 		return c.Get(ctx, key, opts...)
 	}
 	question := append([]byte(wire.FieldOf), byte(f.Kind))
@@ -54,11 +53,7 @@ func (b remoteMapBackend) GetField(
 func (b remoteMapBackend) MutateAndGetField(
 	ctx context.Context, key string, m crdt.Mutation, level kvstore.Consistency,
 ) (kvstore.Item, error) {
-	c := b.client
-	if _, r := c.callRecordersForTests(ctx); r != nil {
-		return c.MutateAndGet(ctx, key, m, level)
-	}
 	var p wire.Reply
-	err := c.mutate(ctx, key, &m, level, returnChangedField, &p)
+	err := b.client.mutate(ctx, key, &m, level, returnChangedField, &p)
 	return itemFromWire(key, &p.Item), err
 }

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/transport"
 )
 
@@ -23,7 +24,7 @@ const maxDials = 10
 // if none are given. o may be nil. The client is closed when the scenario ends.
 //
 // Partition does not affect the client; use CutClients to disconnect it from a node. Its calls are recorded in the
-// history that Check verifies.
+// history that Check verifies, except for those that read one element of a set or one field of a map.
 func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 	c.T.Helper()
 	var addrs []string
@@ -48,7 +49,7 @@ func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 	return cl
 }
 
-// A recordingTransport is the transport of a simulated client. It adds a Recorders method, through which package
+// A recordingTransport is the transport of a simulated client. It adds the methods through which package
 // client records each call in the history that Check verifies.
 type recordingTransport struct {
 	transport.Transport
@@ -56,14 +57,26 @@ type recordingTransport struct {
 	read, write kvstore.Consistency
 }
 
-// Recorders returns wrappers of cl that record its calls in the history. It returns nil if ctx shows that the
-// current call is already being recorded.
-func (t recordingTransport) Recorders(ctx context.Context, cl *client.Client) (kvstore.KV, kvstore.Mutator) {
-	if ctx == nil || ctx.Value(alreadyRecordingContextKey{}) != nil {
-		return nil, nil
+// Recorder returns a wrapper of cl that records its calls in the history, or nil unless shouldRecord(ctx).
+func (t recordingTransport) Recorder(ctx context.Context, cl *client.Client) kvstore.KV {
+	if !shouldRecord(ctx) {
+		return nil
 	}
-	r := callRecorder{c: t.c, kv: cl, read: t.read, write: t.write}
-	return r, recordingMutator{r}
+	return callRecorder{c: t.c, kv: cl, read: t.read, write: t.write}
+}
+
+// RecordMutation calls send, and records in the history that it applied m to the value at key.
+func (t recordingTransport) RecordMutation(ctx context.Context, key string, m crdt.Mutation, send func(context.Context) error) error {
+	if !shouldRecord(ctx) {
+		return send(ctx)
+	}
+	r := recordingMutator{callRecorder{c: t.c, read: t.read, write: t.write}}
+	return r.record(ctx, key, m, func(ctx context.Context, _ kvstore.KV) error { return send(ctx) })
+}
+
+// shouldRecord reports whether a client's call has a context, and is not part of a call that is already being recorded.
+func shouldRecord(ctx context.Context) bool {
+	return ctx != nil && ctx.Value(alreadyRecordingContextKey{}) == nil
 }
 
 // SimulatedContext makes t.Context usable in the client's calls that are not recorded, such as Scan and Watch.
