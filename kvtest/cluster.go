@@ -1,6 +1,7 @@
 package kvtest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"runtime"
@@ -235,18 +236,12 @@ func (o *Options) withDefaults() Options {
 		{&c.MinSync, 100 * time.Microsecond},
 		{&c.MaxSync, time.Millisecond},
 	} {
-		if *d.v == 0 {
-			*d.v = d.d
-		}
+		*d.v = cmp.Or(*d.v, d.d)
 	}
 	c.MaxDelay = max(c.MaxDelay, c.MinDelay+1)
 	c.MaxSync = max(c.MaxSync, c.MinSync+1)
-	if c.Nodes == 0 {
-		c.Nodes = 3
-	}
-	if c.Stall == 0 {
-		c.Stall = 20 * time.Second
-	}
+	c.Nodes = cmp.Or(c.Nodes, 3)
+	c.Stall = cmp.Or(c.Stall, 20*time.Second)
 	return c
 }
 

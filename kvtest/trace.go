@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"example.com/kvstore/internal/base/run"
 )
 
 // A trace is a running hash of a simulation's events, in order of virtual time. Simultaneous events are sorted
@@ -43,7 +45,7 @@ func (t *trace) add(at time.Duration, format string, args ...any) {
 func (t *trace) hashBufferedEventsLocked() {
 	slices.Sort(t.mu.instant)
 	for _, e := range t.mu.instant {
-		t.mu.hash = splitMix64(t.mu.hash ^ hashString(uint64(t.mu.at), e))
+		t.mu.hash = run.MixBits(t.mu.hash ^ hashString(uint64(t.mu.at), e))
 		if t.keep {
 			t.mu.lines = append(t.mu.lines, fmt.Sprint(t.mu.at, " ", e))
 		}
@@ -68,15 +70,7 @@ func hashString(seed uint64, parts ...string) uint64 {
 		h.Write([]byte(p))
 		h.Write([]byte{0})
 	}
-	return splitMix64(h.Sum64())
-}
-
-// splitMix64 mixes the bits of x with the finalizer of SplitMix64.
-func splitMix64(x uint64) uint64 {
-	x += 0x9e3779b97f4a7c15
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
+	return run.MixBits(h.Sum64())
 }
 
 // durationFromHash maps the hash h to a duration in [lo, hi).
