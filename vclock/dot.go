@@ -9,18 +9,12 @@ type Dot struct{ Stamp, Actor uint64 }
 // Compare orders dots by stamp, then actor. It returns -1, 0 or +1.
 func (d Dot) Compare(e Dot) int {
 	switch {
-	case d.Stamp != e.Stamp:
-		if d.Stamp < e.Stamp {
-			return -1
-		}
-		return 1
-	case d.Actor != e.Actor:
-		if d.Actor < e.Actor {
-			return -1
-		}
-		return 1
+	case d == e:
+		return 0
+	case d.Less(e):
+		return -1
 	}
-	return 0
+	return 1
 }
 
 // Less reports whether d orders before e.

@@ -1,8 +1,8 @@
 package vclock
 
 import (
+	"fmt"
 	"slices"
-	"strings"
 )
 
 // A History is a compact set of the writes (dots) that a version has seen. It contains every dot at or below Floor.
@@ -138,19 +138,7 @@ func (h History) Max() Dot {
 }
 
 // String formats h.Floor, followed by the version vector in brackets.
-func (h History) String() string {
-	var b strings.Builder
-	b.WriteString(h.Floor.String())
-	b.WriteString(" [")
-	for i, d := range h.V {
-		if i > 0 {
-			b.WriteByte(' ')
-		}
-		b.WriteString(d.String())
-	}
-	b.WriteByte(']')
-	return b.String()
-}
+func (h History) String() string { return fmt.Sprintf("%v %v", h.Floor, h.V) }
 
 // findActor returns the index of the actor's entry in the version vector and reports whether the entry exists.
 func (h History) findActor(actor uint64) (int, bool) {
