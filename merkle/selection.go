@@ -1,7 +1,6 @@
 package merkle
 
 import (
-	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -147,6 +146,5 @@ func (p *splitLeafDigests) add(e recordFingerprint, d Digest) {
 	copy(b[:], chain[:])
 	binary.BigEndian.PutUint64(b[DigestBytes:], e.token)
 	copy(b[DigestBytes+8:], d[:])
-	sum := sha256.Sum256(b[:])
-	*chain = Digest(sum[:DigestBytes])
+	*chain = Sum(b[:])
 }
