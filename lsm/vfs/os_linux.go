@@ -50,14 +50,14 @@ func (f *osFile) syncData() error {
 	return withPath("fdatasync", f.file.Name(), s.err)
 }
 
-func (f *osFile) writeBack(off, n int64) {
+func (f *osFile) WriteBack(off, n int64) {
 	_ = f.raw.Control(func(fd uintptr) {
 		// Ignore the result. The kernel remembers a writeback error and reports it from the file's next fsync.
 		_ = unix.SyncFileRange(int(fd), off, n, unix.SYNC_FILE_RANGE_WRITE)
 	})
 }
 
-func (f *osFile) readAhead(off, n int64) {
+func (f *osFile) ReadAhead(off, n int64) {
 	_ = f.raw.Control(func(fd uintptr) {
 		_ = unix.Fadvise(int(fd), off, n, unix.FADV_WILLNEED)
 	})

@@ -5,11 +5,11 @@ package vfs
 // syncData does a full sync, because this platform has no cheaper call that is equally safe.
 func (f *osFile) syncData() error { return f.file.Sync() }
 
-// writeBack does nothing on this platform.
-func (f *osFile) writeBack(int64, int64) {}
+// WriteBack does nothing on this platform.
+func (f *osFile) WriteBack(int64, int64) {}
 
-// readAhead does nothing on this platform.
-func (f *osFile) readAhead(int64, int64) {}
+// ReadAhead does nothing on this platform.
+func (f *osFile) ReadAhead(int64, int64) {}
 
 func (f *osFile) allocate(off, n int64) error { return f.writeZeros(off + n) }
 
