@@ -52,8 +52,7 @@ func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
 		return nil
 	}
 	defer wake(t.compactSignal)
-	gone := emptyCacheInvalidationSet()
-	gone.spans = set
+	gone := cacheInvalidationSet{spans: set}
 	return t.editAndInvalidateCache(gone, func() error { return t.commitEditLocked(d.edit, d.applyTo) })
 }
 
@@ -240,11 +239,13 @@ func (t *Tree) trimTable(j *compactionJob) error {
 		return out.abandon(err)
 	}
 	i := CompactionInfo{Slice: j.slice, Runs: 1, Level: int(j.level), ReadBytes: f.Bytes, Tables: len(result)}
+	drops := dropPlan{edit: manifest.Edit{Remove: []uint64{f.ID}}, removed: []*tableFile{f}}
 	for _, g := range result {
 		g.walCopiesUntil = f.walCopiesUntil
+		drops.edit.Add = append(drops.edit.Add, g.Table)
 		i.WrittenBytes += g.Bytes
 	}
-	if err := t.installTrimmedTable(j.runs[0], f, result); err != nil {
+	if err := t.installCompaction(j.runs, result, &drops, cacheInvalidationSet{}); err != nil {
 		return out.abandon(err)
 	}
 	t.stats.compactedBytes.Add(i.WrittenBytes)
@@ -253,22 +254,4 @@ func (t *Tree) trimTable(j *compactionJob) error {
 	notifyListener(t.o.Logger, t.o.Events.Compacted, i)
 	wake(t.flushSignal)
 	return nil
-}
-
-// installTrimmedTable replaces table f of run r by the result tables. It returns errInputsChanged if r is no longer
-// current.
-func (t *Tree) installTrimmedTable(r *run, f *tableFile, result []*tableFile) error {
-	t.editLock <- struct{}{}
-	defer func() { <-t.editLock }()
-	if !t.areRunsCurrent(r) {
-		return errInputsChanged
-	}
-	e := manifest.Edit{Remove: []uint64{f.ID}}
-	for _, g := range result {
-		e.Add = append(e.Add, g.Table)
-	}
-	return t.commitEditLocked(e, func(v *version) {
-		f.obsolete.Store(true)
-		v.replaceTable(r, f, result...)
-	})
 }

@@ -109,17 +109,11 @@ func (f *tableFile) fractionUpToToken(token uint64) float64 {
 
 // StoredBytes returns the size of the tables and of the records that have yet to be flushed. Unlike
 // Metrics.MemtableBytes, it leaves out the memory that a memtable has only reserved.
-func (t *Tree) StoredBytes() (bytes int64) {
+func (t *Tree) StoredBytes() int64 {
 	v := t.acquireVersion(0)
 	if v == nil {
 		return 0
 	}
 	defer t.releaseVersion(v, 0)
-	for _, m := range v.mems {
-		bytes += m.size()
-	}
-	for f := range v.tables() {
-		bytes += int64(f.Bytes)
-	}
-	return bytes
+	return v.unflushedBytes() + int64(v.bytes)
 }

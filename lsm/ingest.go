@@ -4,10 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"math"
 	"slices"
 	"sort"
 
+	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/table"
@@ -61,7 +61,8 @@ func (t *Tree) Import(fill func(*Intake) error) error {
 	return nil
 }
 
-// installIngestedTables adds the tables written by an Intake to the tree, in one manifest edit.
+// installIngestedTables adds the tables written by an Intake to the tree, in one manifest edit. There must be
+// at least one table.
 func (t *Tree) installIngestedTables(layers [][]*tableFile) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
@@ -79,19 +80,19 @@ func (t *Tree) installIngestedTables(layers [][]*tableFile) error {
 		}
 	}
 	files := slices.Concat(layers...)
-	from := cacheInvalidationSet{lo: math.MaxUint64}
+	span := files[0].span()
 	for _, f := range files {
 		t.releaseResources(t.metadata.updateFilterEvictionRank(f)...)
 		e.Add = append(e.Add, f.Table)
-		from.lo = min(from.lo, f.MinToken)
-		from.hi = max(from.hi, f.MaxToken)
+		span.Lo = min(span.Lo, f.MinToken)
+		span.Hi = max(span.Hi, f.MaxToken)
 		t.stats.ingestedBytes.Add(f.Bytes)
 	}
 	for _, r := range extended {
 		files = append(files, r.files...)
 	}
 	hasFailedBefore := t.manifest.Err() != nil
-	err := t.editAndInvalidateCache(from, func() error {
+	err := t.editAndInvalidateCache(cacheInvalidationSet{spans: base.Spans{span}}, func() error {
 		return t.commitEditLocked(e, func(v *version) { v.replaceRuns(extended, files) })
 	})
 	if err != nil && !hasFailedBefore && t.manifest.Err() != nil {

@@ -68,7 +68,7 @@ func TestReplayQueueMalformed(t *testing.T) {
 	f := &replayQueue{dir: "db"}
 	require.NoError(t, f.add(replayedCommitGroup{m, 9, 40, good}))
 	require.NoError(t, f.flush())
-	require.Equal(t, uint64(77), f.highestStamp())
+	require.Equal(t, uint64(77), f.highestStamp)
 	_, ok := m.Get(5, []byte("k"))
 	require.True(t, ok)
 	require.NoError(t, f.add(replayedCommitGroup{m, 9, 100, append(good[:len(good):len(good)], 0xff)}))

@@ -173,7 +173,7 @@ func installIntactBlocks(t *Tree, f *tableFile, dropped base.Spans, copies []*ta
 		g.walCopiesUntil = f.walCopiesUntil
 		e.Add = append(e.Add, g.Table)
 	}
-	return t.editAndInvalidateCache(cacheInvalidationSet{lo: f.MinToken, hi: f.MaxToken}, func() error {
+	return t.editAndInvalidateCache(cacheInvalidationSet{spans: base.Spans{f.span()}}, func() error {
 		return t.commitEditLocked(e, func(v *version) {
 			f.quarantined.Store(true)
 			v.replaceTable(r, f, slices.Clone(copies)...)

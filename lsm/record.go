@@ -65,7 +65,7 @@ func Token(key []byte) uint64 { return base.Token(key) }
 func (t *Tree) mergeRecords(a, b Record) Record {
 	if a.Kind != Causal && b.Kind != Causal {
 		c := a.Max.Compare(b.Max)
-		if c == 0 && !equalPlainRecords(&a, &b) {
+		if c == 0 && !base.SameContent(&a, &b) {
 			// Two different writes should never share a dot (invariant I6). If they do, break the tie the same way
 			// on all replicas.
 			s := vclock.Join(plainRecordAsSiblingSet(&a), plainRecordAsSiblingSet(&b)).Siblings[0]
@@ -140,10 +140,6 @@ func setRecordFromSibling(r *Record, s *vclock.Sibling) {
 	r.Max = s.Dot
 	r.Deadline = s.Deadline
 	r.Value = s.Value
-}
-
-func equalPlainRecords(a, b *Record) bool {
-	return a.Kind == b.Kind && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 }
 
 func equalsSibling(a *Record, s *vclock.Sibling) bool {

@@ -139,14 +139,6 @@ func (t *Tree) Sample(ctx context.Context, want Sample) error {
 	return s.readStrata(examinedFraction)
 }
 
-// checkStopped returns an error if the caller has given up or the tree is closing.
-func (s *sampler) checkStopped() error {
-	if s.tree.closing.Load() {
-		return ErrClosed
-	}
-	return s.ctx.Err()
-}
-
 // readAll visits all records in s.spans. One pass over a small tree is cheaper than a seek for each of many spans.
 func (s *sampler) readAll() (err error) {
 	skipNone := func(*tableFile) bool { return false }
@@ -154,7 +146,7 @@ func (s *sampler) readAll() (err error) {
 	// known damage lies in the gaps between them.
 	const salvage = true
 	s.tree.scanVersion(s.version, s.spans[0].Lo, s.spans[len(s.spans)-1].Hi, salvage, skipNone, func(r *Record, scanErr error) bool {
-		err = cmp.Or(scanErr, s.checkStopped())
+		err = cmp.Or(scanErr, s.tree.checkInterrupted(s.ctx))
 		if err == nil && s.spans.Contains(r.Token) {
 			s.Visit(r, 1)
 		}
@@ -239,7 +231,7 @@ func (s *sampler) groupBlocksIntoStrata() (examinedFraction float64, err error) 
 		section := sections[i]
 		source := &s.sources[section.source]
 		blocks, err = source.appendBlocks(blocks[:0], section.part, section.parts, &s.blockScratch)
-		if err := cmp.Or(err, s.checkStopped()); err != nil {
+		if err := cmp.Or(err, s.tree.checkInterrupted(s.ctx)); err != nil {
 			return 0, err
 		}
 		for b, class := range classifyBlocksBySizeAndSpan(blocks) {
@@ -336,7 +328,7 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 	workBefore := s.workDone
 	for i := range bitReversedIndexes(len(x.blocks)) {
 		bytes, err := s.readBlock(x.blocks[i])
-		if err := cmp.Or(err, s.checkStopped()); err != nil {
+		if err := cmp.Or(err, s.tree.checkInterrupted(s.ctx)); err != nil {
 			return 0, err
 		}
 		read++

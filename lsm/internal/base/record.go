@@ -4,6 +4,7 @@ package base
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -59,13 +60,15 @@ type Record struct {
 
 // Compare orders records by token, then key.
 func (r *Record) Compare(token uint64, key []byte) int {
-	switch {
-	case r.Token < token:
-		return -1
-	case r.Token > token:
-		return 1
+	if r.Token != token {
+		return cmp.Compare(r.Token, token)
 	}
 	return bytes.Compare(r.Key, key)
+}
+
+// SameContent reports whether a and b have the same kind, deadline and value.
+func SameContent(a, b *Record) bool {
+	return a.Kind == b.Kind && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 }
 
 // Tokens from FirstSystemToken to SystemToken are for the node's own state. No key hashes
@@ -116,7 +119,12 @@ func (r *Record) Flags() uint8 {
 
 // EncodedLen returns the number of bytes that AppendRecord appends.
 func EncodedLen(r *Record) int {
-	n := 1 + 8 + 16 + uvarintLen(uint64(len(r.Key))) + uvarintLen(uint64(len(r.Value))) + len(r.Key) + len(r.Value)
+	return 1 + 8 + 16 + uvarintLen(uint64(len(r.Key))) + uvarintLen(uint64(len(r.Value))) + VariableLen(r)
+}
+
+// VariableLen returns the size of the key, the value, and the optional fields that r.Flags selects.
+func VariableLen(r *Record) int {
+	n := len(r.Key) + len(r.Value)
 	if r.Deadline != 0 {
 		n += 8
 	}

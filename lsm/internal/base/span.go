@@ -18,16 +18,8 @@ type Spans []Span
 
 // Contains reports whether the token is in the set.
 func (s Spans) Contains(token uint64) bool {
-	_, found := slices.BinarySearchFunc(s, token, func(x Span, token uint64) int {
-		switch {
-		case x.Hi < token:
-			return -1
-		case x.Lo > token:
-			return 1
-		}
-		return 0
-	})
-	return found
+	i := sort.Search(len(s), func(i int) bool { return s[i].Hi >= token })
+	return i < len(s) && s[i].Lo <= token
 }
 
 // Overlapping returns the spans of s that overlap x, without clipping them.

@@ -213,17 +213,16 @@ func (c *Cache) EvictToken(token uint64) {
 	s.mu.Unlock()
 }
 
-// EvictRange removes all cached records with tokens in [lo, hi] by scanning the whole cache. The caller must have
-// called SuspendFills.
-func (c *Cache) EvictRange(lo, hi uint64) { c.EvictSpans(base.Spans{{Lo: lo, Hi: hi}}) }
-
 // EvictSpans scans a shard's index in steps, and unlocks the shard between them. tagsPerLockHold is the width of
 // the range of hash values (tags) that one step covers.
 const tagsPerLockHold = 1 << tagBits / 64
 
-// EvictSpans is like EvictRange, but handles many ranges in one pass. It locks each shard for only a small step at
-// a time, so that writers are not blocked for long. A step covers a range of hash values rather than of index
-// slots. Otherwise an entry could escape the scan by moving to another slot between steps.
+// EvictSpans removes all cached records with tokens in spans by scanning the whole cache. The caller must have called
+// SuspendFills.
+//
+// It locks each shard for only a small step at a time, so that writers are not blocked for long. A step covers a range
+// of hash values rather than of index slots. Otherwise an entry could escape the scan by moving to another slot between
+// steps.
 func (c *Cache) EvictSpans(spans base.Spans) {
 	c.EvictMatching(spans, func(base.Record) bool { return true })
 }

@@ -95,7 +95,7 @@ func TestAgainstMap(t *testing.T) {
 						delete(s.all, k)
 					}
 				}
-				c.EvictRange(lo, hi)
+				c.EvictSpans(base.Spans{{Lo: lo, Hi: hi}})
 				c.ResumeFills()
 			case k < 114:
 				capacity = int64(r.IntN(1 << 20))
@@ -285,7 +285,7 @@ func TestForgetBesideWriters(t *testing.T) {
 			}
 		})
 		c.SuspendFills()
-		c.EvictRange(0, half)
+		c.EvictSpans(base.Spans{{Lo: 0, Hi: half}})
 		c.ResumeFills()
 		writer.Wait()
 		for i := range uint64(keys) {
@@ -412,7 +412,7 @@ func TestLimits(t *testing.T) {
 		c.Update(&r)
 		c.SuspendFills()
 		c.EvictToken(r.Token)
-		c.EvictRange(0, math.MaxUint64)
+		c.EvictSpans(base.Spans{{Lo: 0, Hi: math.MaxUint64}})
 		c.ResumeFills()
 		_, held := c.Get(r.Token, r.Key, nil)
 		require.False(t, held)
@@ -508,7 +508,7 @@ func TestStress(t *testing.T) {
 				c.SetCapacity(32<<10 + r.Int64N(64<<10))
 			case 1:
 				c.SuspendFills()
-				c.EvictRange(r.Uint64(), math.MaxUint64)
+				c.EvictSpans(base.Spans{{Lo: r.Uint64(), Hi: math.MaxUint64}})
 				c.ResumeFills()
 			default:
 				c.Stats()

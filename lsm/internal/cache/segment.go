@@ -20,16 +20,7 @@ const recordAlign = 8
 // record, in multiples of recordAlign.
 const headerBytes = 32
 
-func recordBytes(r *base.Record) int {
-	n := headerBytes + len(r.Key) + len(r.Value)
-	if r.Min != r.Max {
-		n += 16
-	}
-	if r.Deadline != 0 {
-		n += 8
-	}
-	return n
-}
+func recordBytes(r *base.Record) int { return headerBytes + base.VariableLen(r) }
 
 // encodeRecord writes r into b and stores len(b) as the record's allocated size.
 func encodeRecord(b []byte, r *base.Record) {

@@ -138,7 +138,7 @@ func (s *shard) updateLocked(hash uint64, r *base.Record) {
 	b := s.mu.segments.bytesAt(recordRef(w))
 	switch old := decodeRecord(b); {
 	case old.Kind == base.Causal && r.Kind == base.Causal && supersedes(r, &old):
-	case old.Kind == base.Causal || r.Kind == base.Causal, r.Max == old.Max && !sameContent(r, &old):
+	case old.Kind == base.Causal || r.Kind == base.Causal, r.Max == old.Max && !base.SameContent(r, &old):
 		s.mu.index.remove(i)
 		return
 	case !old.Max.Less(r.Max):
@@ -159,10 +159,6 @@ func (s *shard) updateLocked(hash uint64, r *base.Record) {
 func supersedes(r, old *base.Record) bool {
 	joined, err := vclock.JoinEncoded(r.Value, old.Value)
 	return err == nil && bytes.Equal(joined, r.Value)
-}
-
-func sameContent(a, b *base.Record) bool {
-	return a.Kind == b.Kind && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 }
 
 // addLocked appends r to q, evicting other records as needed. r must fit in a segment.

@@ -2,6 +2,7 @@ package memtable
 
 import (
 	"bytes"
+	"math/bits"
 	"sync/atomic"
 
 	"example.com/kvstore/internal/base/prefetch"
@@ -66,10 +67,7 @@ type Table struct {
 // New returns an empty memtable.
 func New(o Options) *Table {
 	t := &Table{o: o, shards: make([]shard, o.Shards), arena: arena{pool: o.Pool}}
-	t.shift = 64
-	for n := o.Shards; n > 1; n /= 2 {
-		t.shift--
-	}
+	t.shift = uint(64 - bits.TrailingZeros(uint(o.Shards)))
 	slab := int(min(max(o.Bytes/256, minSlabBytes), maxSlabBytes)) &^ 7
 	slots := firstSlots
 	keys := (o.Keys + o.Keys/8) / o.Shards // Add an eighth, because keys are spread unevenly over the shards.
