@@ -64,7 +64,7 @@ func (t *Throttle) Init(cores *run.IdleMeter) {
 	t.cores = cores
 	t.mu.countReads = func() uint64 { return 0 }
 	t.mu.sampledAt = time.Now()
-	t.mu.state = newWALRateLimiter(backgroundRate, backgroundBurst)
+	t.mu.state = newWALRateLimiter(backgroundRate)
 }
 
 // SetReadCounter sets the function that returns the total number of client reads. The function must not block.

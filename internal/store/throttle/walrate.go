@@ -30,14 +30,14 @@ const (
 	initialBaselineLatency = 2 * time.Millisecond
 )
 
-// A walRateLimiter is a token bucket that slows background work down when client requests suffer. It halves its rate
+// A walRateLimiter chooses a rate that slows background work down when client requests suffer. It halves its rate
 // while requests are slow or stalled. Afterwards the rate recovers as in TCP, first by doubling and then in fixed
 // steps.
 //
 // A walRateLimiter reads no clock, and events with the same time may arrive in any order. It is not safe for concurrent
 // use.
 type walRateLimiter struct {
-	bucket  tokenBucket
+	rate    int64 // in bytes per second
 	maxRate int64
 	// latency is the most recent mean latency of client requests. If requests are stalled, it is how long they have
 	// made no progress.
@@ -60,10 +60,9 @@ type walRateLimiter struct {
 	}
 }
 
-// newWALRateLimiter returns a throttle that starts at its full rate. The rate must be at least 256 bytes per second, and
-// burst must be positive.
-func newWALRateLimiter(rate, burst int64) walRateLimiter {
-	return walRateLimiter{bucket: newTokenBucket(rate, burst), maxRate: rate, baseline: initialBaselineLatency}
+// newWALRateLimiter returns a throttle that starts at its full rate. The rate must be at least 256 bytes per second.
+func newWALRateLimiter(rate int64) walRateLimiter {
+	return walRateLimiter{rate: rate, maxRate: rate, baseline: initialBaselineLatency}
 }
 
 // Observe reports client requests in bulk.
@@ -84,7 +83,7 @@ func (t *walRateLimiter) Wrote(clientBytes int64) { t.window.bytes += clientByte
 // Rate returns the current limit for background work, in bytes per second.
 func (t *walRateLimiter) Rate(now time.Time) (bytesPerSecond int64) {
 	t.adjustRate(now)
-	return t.bucket.rate
+	return t.rate
 }
 
 // Busy reports whether there were client requests in about the last two seconds.
@@ -107,7 +106,7 @@ func (t *walRateLimiter) adjustRate(now time.Time) {
 	if back := w.index - index; back >= 0 && back < throttleIdleWindows {
 		return
 	}
-	rate := t.bucket.rate
+	rate := t.rate
 	// Count the measurement windows since the last adjustment. If the clock was set back, assume that one has
 	// passed.
 	windows := max(index-w.index, 1)
@@ -132,7 +131,7 @@ func (t *walRateLimiter) adjustRate(now time.Time) {
 		t.latency = 0
 	}
 	share := w.bytes * int64(time.Second/throttleWindow) / windows / clientRateDivisor
-	t.bucket.setRate(now, min(max(rate, share, t.maxRate/throttleMaxSlowdown), t.maxRate))
+	t.rate = min(max(rate, share, t.maxRate/throttleMaxSlowdown), t.maxRate)
 	w.index = index
 	w.sum = 0
 	w.n = 0
@@ -145,11 +144,8 @@ func (t *walRateLimiter) evaluateWindowLatency() (isHigh bool) {
 	mean := t.window.sum / time.Duration(t.window.n)
 	t.latency = mean
 	slow := t.isHighLatency(mean)
-	if mean < t.baseline {
-		t.baseline = mean
-	} else {
-		t.baseline = min(mean, t.baseline+max(t.baseline/baselineRiseDivisor, 1))
-	}
+	// The baseline falls at once, but rises only slowly.
+	t.baseline = min(mean, t.baseline+max(t.baseline/baselineRiseDivisor, 1))
 	return slow
 }
 
@@ -157,36 +153,4 @@ func (t *walRateLimiter) evaluateWindowLatency() (isHigh bool) {
 // background work should slow down.
 func (t *walRateLimiter) isHighLatency(latency time.Duration) bool {
 	return latency > highLatencyFactor*t.baseline+highLatencyMargin
-}
-
-// A tokenBucket is a token bucket that limits background work to rate bytes per second, with bursts of up to burst
-// bytes. It is not safe for concurrent use.
-type tokenBucket struct {
-	rate, burst int64
-	// tokens is negative while callers are waiting for bytes that they have reserved.
-	tokens int64
-	at     time.Time
-}
-
-// newTokenBucket returns a full bucket. Both rate and burst must be positive.
-func newTokenBucket(rate, burst int64) tokenBucket {
-	return tokenBucket{rate: rate, burst: burst, tokens: burst}
-}
-
-// setRate changes the rate from now on.
-func (b *tokenBucket) setRate(now time.Time, rate int64) {
-	b.refill(now)
-	b.rate = rate
-}
-
-// refill adds the tokens that have accrued since the last call.
-func (b *tokenBucket) refill(now time.Time) {
-	if elapsed := now.Sub(b.at); elapsed > 0 {
-		if !b.at.IsZero() {
-			full := time.Duration(b.burst-b.tokens) * time.Second / time.Duration(b.rate)
-			b.tokens += int64(min(elapsed, full) * time.Duration(b.rate) / time.Second)
-			b.tokens = min(b.tokens, b.burst)
-		}
-		b.at = now
-	}
 }

@@ -30,50 +30,13 @@ func (t *walRateLimiter) Failed(now time.Time) {
 	t.inFlight--
 }
 
-// Take reserves n bytes at the current rate and returns how long to wait before using them.
-func (t *walRateLimiter) Take(now time.Time, n int64) (wait time.Duration) {
-	t.adjustRate(now)
-	return t.bucket.Take(now, n)
-}
-
-// Take reserves n bytes and returns how long to wait before using them. Reservations
-// cannot be cancelled, so callers are served in order.
-func (b *tokenBucket) Take(now time.Time, n int64) (wait time.Duration) {
-	b.refill(now)
-	b.tokens -= n
-	if b.tokens >= 0 {
-		return 0
-	}
-	return time.Duration(-b.tokens) * time.Second / time.Duration(b.rate)
-}
-
-// TestTokenBucket: over any time a bucket gives no more than its rate and one burst, and
-// does not keep anybody waiting longer than that needs.
-func TestTokenBucket(t *testing.T) {
-	b := newTokenBucket(1000, 100)
-	start := time.Unix(100, 0)
-	now := start
-	require.Zero(t, b.Take(now, 100))
-	taken := int64(100)
-	for range 1000 {
-		wait := b.Take(now, 70)
-		taken += 70
-		now = now.Add(wait)
-		require.LessOrEqual(t, taken, int64(now.Sub(start)*1000/time.Second)+100+1)
-	}
-	require.InDelta(t, 70.0, now.Sub(start).Seconds(), 0.2)
-	now = now.Add(time.Hour)
-	require.Zero(t, b.Take(now, 100), "a long rest fills it")
-	require.NotZero(t, b.Take(now, 1), "but not above the burst")
-}
-
 // TestWALRateLimiter: the rate falls while requests take long, not below a part of it, and is
 // back soon after; the order of what happens in one instant makes no difference; what
 // stays slow becomes the rule.
 func TestWALRateLimiter(t *testing.T) {
 	const full = 1 << 20
 	now := time.Unix(1000, 0)
-	a, b := newWALRateLimiter(full, full), newWALRateLimiter(full, full)
+	a, b := newWALRateLimiter(full), newWALRateLimiter(full)
 	served := func(t *walRateLimiter, took time.Duration) {
 		if took > 0 {
 			t.Began(now)
@@ -83,7 +46,7 @@ func TestWALRateLimiter(t *testing.T) {
 	run := func(d, took time.Duration) {
 		for end := now.Add(d); now.Before(end); now = now.Add(10 * time.Millisecond) {
 			served(&a, took)
-			require.Equal(t, a.Take(now, 100), b.Take(now, 100))
+			require.Equal(t, a.Rate(now), b.Rate(now))
 			served(&b, took)
 		}
 	}
@@ -119,7 +82,7 @@ func TestWALRateLimiter(t *testing.T) {
 func TestWALRateLimiterShare(t *testing.T) {
 	const full = 1 << 20
 	now := time.Unix(1000, 0)
-	r := newWALRateLimiter(full, full)
+	r := newWALRateLimiter(full)
 	rateBeside := func(bytesPerSecond int64) int64 {
 		for range 200 {
 			r.Began(now)
@@ -139,7 +102,7 @@ func TestWALRateLimiterShare(t *testing.T) {
 func TestWALRateLimiterStandsStill(t *testing.T) {
 	const full = 1 << 20
 	now := time.Unix(1000, 0)
-	r := newWALRateLimiter(full, full)
+	r := newWALRateLimiter(full)
 	for range 50 {
 		r.Began(now)
 		now = now.Add(2 * time.Millisecond)
@@ -168,7 +131,7 @@ func TestWALRateLimiterStandsStill(t *testing.T) {
 // TestWALRateLimiterRefusals: a log that stands still does not look idle since requests beyond its
 // buffer are refused at once.
 func TestWALRateLimiterRefusals(t *testing.T) {
-	th := newWALRateLimiter(16<<20, 1<<20)
+	th := newWALRateLimiter(16 << 20)
 	now := time.Unix(100_000, 0)
 	for range 8192 { // they wait for the log
 		th.Began(now)
@@ -185,7 +148,7 @@ func TestWALRateLimiterRefusals(t *testing.T) {
 
 // TestWALRateLimiterClockSetBack: a clock that is set back does not hold up the throttle.
 func TestWALRateLimiterClockSetBack(t *testing.T) {
-	th := newWALRateLimiter(16<<20, 1<<20)
+	th := newWALRateLimiter(16 << 20)
 	now := time.Unix(100_000, 0)
 	for range 20 { // 2 s under strain
 		th.Began(now)

@@ -21,7 +21,7 @@ func TestShardsMatchOneThrottle(t *testing.T) {
 		}
 		var th Throttle
 		th.Init(nil)
-		want := newWALRateLimiter(backgroundRate, backgroundBurst)
+		want := newWALRateLimiter(backgroundRate)
 		r := run.NewRand(1, "", 0)
 		var running []write
 		var progressAt time.Time
