@@ -46,11 +46,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 	defer lock.Close()
 
 	metadata = s.fillBackupMetadata(metadata)
-	found, next, err := series.List(fsys, dir, metadata.Taken)
-	if err != nil {
-		return inc, toPublicBackupError(ctx, err)
-	}
-	earlier, err := filterOwnBackups(fsys, found, metadata, &inc)
+	earlier, next, err := listOwnBackups(ctx, fsys, dir, metadata, &inc)
 	if err != nil {
 		return inc, err
 	}
@@ -96,12 +92,8 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 	}
 	defer lock.Close()
 	metadata := s.fillBackupMetadata(BackupMetadata{})
-	found, _, err := series.List(fsys, dir, metadata.Taken)
-	if err != nil {
-		return inc, toPublicBackupError(ctx, err)
-	}
 	// Discard the warnings about unreadable backups, which BackupIncremental has already returned.
-	own, err := filterOwnBackups(fsys, found, metadata, &IncrementalBackupResult{})
+	own, _, err := listOwnBackups(ctx, fsys, dir, metadata, &IncrementalBackupResult{})
 	if err != nil {
 		return inc, err
 	}
@@ -167,19 +159,25 @@ func checkBackupSeriesDir(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// filterOwnBackups returns the backups whose metadata names this node and cluster. It skips backups with unreadable
-// metadata, and adds a warning to inc for each. A backup of another node is an error, because pruning a shared
-// directory would delete that node's backups.
-func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, inc *IncrementalBackupResult) (earlier []series.Backup, err error) {
+// listOwnBackups is like series.List, but returns only the backups whose metadata names this node and cluster. It skips
+// backups with unreadable metadata, and adds a warning to inc for each. A backup of another node is an error, because
+// pruning a shared directory would delete that node's backups.
+func listOwnBackups(
+	ctx context.Context, fsys vfs.FS, dir string, own BackupMetadata, inc *IncrementalBackupResult,
+) (earlier []series.Backup, next string, err error) {
+	found, next, err := series.List(fsys, dir, own.Taken)
+	if err != nil {
+		return nil, "", toPublicBackupError(ctx, err)
+	}
 	for _, b := range found {
 		n, err := loadMetadata(fsys, b.Dir)
 		switch {
 		case errors.Is(err, vfs.ErrExhausted):
-			return nil, fmt.Errorf("kvstore: reading the %s of %s: %w", metadataFileName, b.Dir, errs.FromEngine(err))
+			return nil, "", fmt.Errorf("kvstore: reading the %s of %s: %w", metadataFileName, b.Dir, errs.FromEngine(err))
 		case err != nil:
 			inc.warnf("%s is neither used nor removed, since its %s cannot be read: %v", b.Dir, metadataFileName, err)
 		case n.Node != own.Node || n.ClusterID != own.ClusterID:
-			return nil, errs.Invalidf("%s is of node %s in cluster %s (%.8s), and this is %s in %s (%.8s); "+
+			return nil, "", errs.Invalidf("%s is of node %s in cluster %s (%.8s), and this is %s in %s (%.8s); "+
 				"each needs a directory of its own, so name another",
 				b.Dir, n.Node, n.Cluster, n.ClusterID, own.Node, own.Cluster, own.ClusterID)
 		default:
@@ -190,7 +188,7 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, in
 			earlier = append(earlier, b)
 		}
 	}
-	return earlier, nil
+	return earlier, next, nil
 }
 
 // writeNextBackup writes a backup to workDir, sharing unchanged files with the previous backup, earlier[0].

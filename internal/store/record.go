@@ -10,9 +10,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// toLSMRecord converts r to an lsm.Record that shares its key and value. It returns an error if a causal value
+// ToLSMRecord converts r to an lsm.Record that shares its key and value. It returns an error if a causal value
 // cannot be decoded.
-func toLSMRecord(r *replica.KeyRecord) (rec lsm.Record, err error) {
+func ToLSMRecord(r *replica.KeyRecord) (rec lsm.Record, err error) {
 	// Setting the fields one by one saves every write two copies of the struct.
 	rec.Token = lsm.Token(r.Key)
 	rec.Key = r.Key
@@ -62,7 +62,7 @@ func CloneValue(value []byte) []byte {
 
 // OldestSiblingTimestamp returns the timestamp of the oldest sibling in r. It fails if r cannot be decoded.
 func OldestSiblingTimestamp(r *replica.KeyRecord) (uint64, error) {
-	rec, err := toLSMRecord(r)
+	rec, err := ToLSMRecord(r)
 	return rec.Min.Stamp, err
 }
 
@@ -70,9 +70,6 @@ func OldestSiblingTimestamp(r *replica.KeyRecord) (uint64, error) {
 func CompareKeys(a, b []byte) int {
 	return cmp.Or(cmp.Compare(lsm.Token(a), lsm.Token(b)), bytes.Compare(a, b))
 }
-
-// ToLSMRecord converts r to an lsm.Record, for callers that fill an OfflineStore.
-func ToLSMRecord(r *replica.KeyRecord) (lsm.Record, error) { return toLSMRecord(r) }
 
 // SetExpiredValueCutoff lets the engine discard the contents of values that expired before the given Unix time in
 // milliseconds. With 0, the initial value, it discards none (rule: deadline-stays).
