@@ -55,12 +55,7 @@ func (f *recoveryAttempt) canResume(old *recoveryAttempt) bool {
 // fetchLostPartitions runs anti-entropy with each source. It returns each partition's lowest tombstone GC horizon
 // among the sources with intact data, or zero horizons if there is no such source.
 func (r *Repair) fetchLostPartitions(f *recoveryAttempt) (gcHorizons []vclock.Dot, _ error) {
-	afterChunk := func(result ExchangeResult, err error) error {
-		if err == nil {
-			r.recoveryProgress.record()
-		}
-		return f.recordChunkResult(result, err)
-	}
+	afterChunk := func(result ExchangeResult, err error) error { return r.recordChunkResult(f, result, err) }
 	list := f.partitions.List()
 	if _, last := r.store.Place().Tokens(int(list[len(list)-1])); f.from > last {
 		// The current source had reached a later partition, which has been dropped from the attempt.
@@ -90,13 +85,14 @@ func (f *recoveryAttempt) isCurrentSourceIntact() bool { return f.sourcesDone >=
 
 // recordChunkResult updates the recovery's progress after an anti-entropy session on one token range. It returns
 // the session's error if the recovery must start over, and nil if it can continue or retry the range.
-func (f *recoveryAttempt) recordChunkResult(result ExchangeResult, err error) error {
+func (r *Repair) recordChunkResult(f *recoveryAttempt, result ExchangeResult, err error) error {
 	if requiresRecoveryRestart(err) {
 		return err
 	}
 	if err != nil {
 		return nil
 	}
+	r.recoveryProgress.record()
 	f.from = result.End + 1
 	if !f.isCurrentSourceIntact() {
 		return nil

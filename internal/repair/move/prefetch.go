@@ -82,8 +82,7 @@ func (x *partitionStreamer) newPrefetcher(partitions ring.Set) *pagePrefetcher {
 	f := &pagePrefetcher{partitionStreamer: x, returned: maps.Clone(x.cursors), window: pace.NewInFlightWindow(minPagesInFlight)}
 	f.gauges = map[uint64]sourceGauge{}
 	f.ctx, f.cancel = context.WithCancel(x.mover.life.Context())
-	for _, n := range partitions.List() {
-		p := int(n)
+	for p := range partitions.All() {
 		lo, hi := x.view.Tokens(p)
 		f.queue = append(f.queue, &pendingTokenRange{partition: p, lo: max(lo, f.returned[p].next), hi: hi})
 	}
@@ -370,13 +369,8 @@ const (
 // throttleCategory returns the kind of background work that streaming counts as: recovery of lost data, or
 // rebalancing. A move that replaces a lost owner counts as recovery, because replicas are missing until it ends.
 func throttleCategory(e *topology.Epoch, isRebuild bool) pace.JobKind {
-	if isRebuild {
+	if isRebuild || lostOwnerUIDs(e) != nil {
 		return pace.Recover
-	}
-	for i := range e.Members {
-		if e.Standing(i).Lost && e.Members[i].Weight > 0 {
-			return pace.Recover
-		}
 	}
 	return pace.Move
 }

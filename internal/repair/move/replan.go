@@ -3,7 +3,7 @@ package move
 import (
 	"slices"
 
-	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/topology"
 )
 
 // isPlanCurrent reports whether streaming can continue with the view in which it began (rule: kept-progress). Planning
@@ -14,12 +14,12 @@ func (x *partitionStreamer) isPlanCurrent() bool {
 	}
 	// Declaring an owner lost changes no partition, but a move no longer streams from that owner.
 	now := x.mover.cluster.View()
-	return now.Number == x.view.Number || slices.Equal(lostOwnerUIDs(now), lostOwnerUIDs(x.view))
+	return now.Number == x.view.Number || slices.Equal(lostOwnerUIDs(now.Epoch), lostOwnerUIDs(x.view.Epoch))
 }
 
-func lostOwnerUIDs(v *cluster.View) (uids []uint64) {
-	for i, m := range v.Members {
-		if v.Standing(i).Lost && m.Weight > 0 {
+func lostOwnerUIDs(e *topology.Epoch) (uids []uint64) {
+	for i, m := range e.Members {
+		if e.Standing(i).Lost && m.Weight > 0 {
 			uids = append(uids, m.UID)
 		}
 	}
