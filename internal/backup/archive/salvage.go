@@ -165,7 +165,9 @@ func (c *Catalog) BestEffortViewAt(cluster string, at, now int64) (*PointInTimeV
 func (v *PointInTimeView) catalogWithLostPagesMarked(ctx context.Context, defect *BadObjectError) (*Catalog, error) {
 	next := *v.catalog
 	upload := defect.name.partName(0)
-	next.lost = map[Name]lostTokenRanges{upload: {{0, endToken}}}
+	next.lost = map[Name]lostTokenRanges{}
+	maps.Copy(next.lost, v.catalog.lost)
+	next.lost[upload] = lostTokenRanges{{0, endToken}}
 	_, wasRead := v.catalog.lost[upload]
 	for _, u := range v.catalog.heads {
 		if u == nil || u.partName(0) != upload || wasRead {
@@ -176,11 +178,6 @@ func (v *PointInTimeView) catalogWithLostPagesMarked(ctx context.Context, defect
 			return nil, err
 		}
 		next.lost[upload] = lost
-	}
-	for name, lost := range v.catalog.lost {
-		if name != upload {
-			next.lost[name] = lost
-		}
 	}
 	return next.RefreshExcludingDefect(ctx, defect)
 }

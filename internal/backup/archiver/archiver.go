@@ -53,7 +53,7 @@ type Archiver struct {
 
 	mu struct {
 		sync.Mutex
-		// last is the newest log segment uploaded since the node started.
+		// last is the newest log segment uploaded since the node started, or an empty Upload.
 		last *archive.Upload
 		// newSegments lists the uploaded log segments that the maintenance loop has not seen yet.
 		newSegments []*archive.Upload
@@ -93,6 +93,7 @@ const (
 // cluster.Listen.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
 	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: time.Now()}
+	a.mu.last = &archive.Upload{}
 	a.logUploader = logUploader{
 		archiver:    a,
 		busy:        run.NewSemaphore(1),
@@ -224,9 +225,6 @@ func (a *Archiver) newUploadName(kind archive.ObjectKind, stream uint64, from in
 func (a *Archiver) lastLogSegment() *archive.Upload {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.mu.last == nil {
-		return &archive.Upload{}
-	}
 	return a.mu.last
 }
 

@@ -112,10 +112,7 @@ func (m *maintenanceWorker) loop() {
 		}
 		wanted := m.auditWanted.Swap(false)
 		isDue := wanted || m.archiver.currentLogStreamAndEpoch() != m.audited || !time.Now().Before(next)
-		if !isDue {
-			isDue = m.pollForBucketChanges(ctx)
-		}
-		if isDue {
+		if isDue || m.pollForBucketChanges(ctx) {
 			m.auditAndBackfill(ctx)
 		} else if !m.remindAt.IsZero() && !time.Now().Before(m.remindAt) {
 			m.requestUploadsFromMembers(ctx, m.archiver.cluster.View(), time.Since(m.auditedAt))
