@@ -22,7 +22,7 @@ func TestRealClients(t *testing.T) {
 	t.Run("redis-cli", func(t *testing.T) {
 		need(t, "redis-cli", "--version")
 		cli := func(input string, args ...string) string {
-			return run(t, input, "redis-cli", append([]string{"-p", port, "-a", password, "--no-auth-warning"}, args...)...)
+			return runProgram(t, input, "redis-cli", append([]string{"-p", port, "-a", password, "--no-auth-warning"}, args...)...)
 		}
 		require.Equal(t, "OK\n6\n", cli("SET cli 5\nINCR cli\n"))
 		require.Equal(t, "6\n", cli("", "-c", "-3", "GET", "cli"))
@@ -33,14 +33,14 @@ func TestRealClients(t *testing.T) {
 	t.Run("redis-benchmark", func(t *testing.T) {
 		need(t, "redis-benchmark", "--version")
 		for _, mode := range []string{"", "--cluster", "-P 16"} {
-			out := run(t, "", "redis-benchmark", strings.Fields("-q -n 800 -t set,get,incr,sadd,mset -p "+port+" -a "+password+" "+mode)...)
+			out := runProgram(t, "", "redis-benchmark", strings.Fields("-q -n 800 -t set,get,incr,sadd,mset -p "+port+" -a "+password+" "+mode)...)
 			require.Equal(t, 5, strings.Count(out, "requests per second"), out)
 			require.NotRegexp(t, "(?i)error|warn", out)
 		}
 	})
 	t.Run("redis-py", func(t *testing.T) {
 		need(t, "/usr/bin/python3", "-c", "import redis")
-		run(t, "", "/usr/bin/python3", "testdata/client.py", port, password)
+		runProgram(t, "", "/usr/bin/python3", "testdata/client.py", port, password)
 	})
 	t.Run("go-redis", func(t *testing.T) {
 		for _, protocol := range []int{0, 2} {

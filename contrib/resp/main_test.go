@@ -111,7 +111,7 @@ func need(t *testing.T, program string, args ...string) {
 	require.NoError(t, err)
 }
 
-func run(t *testing.T, input, program string, args ...string) string {
+func runProgram(t *testing.T, input, program string, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), long)
 	defer cancel()
