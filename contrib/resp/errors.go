@@ -40,8 +40,8 @@ func (r *request) wrongArityError() error {
 // EXEC.
 func (r *request) clientErrorReply() replyError {
 	e := r.toReplyError(r.err, r.cmd != nil && r.cmd.hasFlag(flagWrites))
-	if r.cmd != nil && r.cmd.name == "exec" {
-		return withoutRetryCode(e)
+	if rest, found := strings.CutPrefix(string(e), codeTryAgain); found && r.cmd != nil && r.cmd.name == "exec" {
+		return replyError(codeRejected + rest)
 	}
 	return e
 }
@@ -81,13 +81,6 @@ func (r *request) toReplyError(err error, mayHaveWritten bool) replyError {
 func errorWithCode(code, text string) replyError {
 	// The text may quote a key, and go-redis retries a command if "-READONLY " appears anywhere in the error.
 	return replyError(code + strings.ReplaceAll(text, "-READONLY ", "-readonly "))
-}
-
-func withoutRetryCode(e replyError) replyError {
-	if rest, found := strings.CutPrefix(string(e), codeTryAgain); found {
-		return replyError(codeRejected + rest)
-	}
-	return e
 }
 
 // withUnknownOutcome marks a non-nil err as having an unknown outcome. Use it when a command fails after it may

@@ -198,13 +198,11 @@ func (m *matcher) matchFrontier(at int, p string) (next int, rest string) {
 		m.raiseAtCaller("missing '[' after '%%f' in pattern")
 	}
 	set, rest := m.cutClass(p)
-	var before, here byte
+	var before byte
 	if at > 0 {
 		before = m.text[at-1]
 	}
-	if at < len(m.text) {
-		here = m.text[at]
-	}
+	here := byteAt(m.text, at)
 	if inSet(before, set) || !inSet(here, set) {
 		return -1, ""
 	}
