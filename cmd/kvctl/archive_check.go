@@ -68,12 +68,11 @@ func checkArchive(ctx context.Context, out *output, access *archiveFlags, url st
 // compareArchive compares the archive with the cluster and prints a line for each key that differs.
 func compareArchive(ctx context.Context, out *output, opened *backup.Archive, cluster *remote) (backup.Comparison, error) {
 	o := &backup.CompareOptions{Differs: func(d backup.Difference) {
-		named := itemToJSON(kvstore.Item{Key: d.Key})
 		// Ignore write errors, because printing the summary will fail too.
 		out.printResult(struct {
 			records.Object
 			Why string `json:"why"`
-		}{records.Object{Group: named.Group, Key: named.Key}, d.Why}, new(groupFlag).displayKey(d.Key)+"\t"+d.Why)
+		}{keyToJSON(d.Key), d.Why}, new(groupFlag).displayKey(d.Key)+"\t"+d.Why)
 	}}
 	if isTerminal(out.stderr) {
 		o.Progress = func(sofar backup.Comparison, share float64) {

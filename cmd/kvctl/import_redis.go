@@ -101,11 +101,11 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 		im.out.notef("warning: --ttl makes every key expire that has no expiry, even a counter; limit it with --prefix or --ttl-prefix")
 	}
 	s.Limits = limits
-	var found rediscopy.Findings
-	err = im.handleBatches(ctx, source.Records(ctx, s.ReadOptions, &found), handle)
-	if found.Large.Count > 0 {
+	var large rediscopy.Tally
+	err = im.handleBatches(ctx, source.Records(ctx, s.ReadOptions, &large), handle)
+	if large.Count > 0 {
 		im.out.notef("warning: %d sets or hashes have over %d elements, such as %s; kvstore reads and writes each as a whole, "+
-			"so large ones are slow", found.Large.Count, rediscopy.LargeElements, strings.Join(quoteExampleKeys(found.Large.Examples), ", "))
+			"so large ones are slow", large.Count, rediscopy.LargeElements, strings.Join(quoteExampleKeys(large.Examples), ", "))
 	}
 	if list != nil && ranToEnd(err) {
 		list.noteMissingKeys(im.out, "Redis", im.imported+im.expired+im.refused)

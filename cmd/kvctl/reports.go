@@ -211,9 +211,7 @@ compression and replication.`,
 	cmd.Flags().BoolVar(&o.Exact, "exact", false, "read all data instead of a sample")
 	limit := addRowLimitFlag(cmd, out)
 	return withCluster(cmd, out, func(ctx context.Context, r *remote, args []string) error {
-		if len(args) > 0 {
-			o.Prefix = args[0]
-		}
+		o.Prefix = cmp.Or(args...)
 		bar := usageProgressBar{out: out}
 		o.Progress = bar.show
 		u, err := r.Usage(ctx, &o)

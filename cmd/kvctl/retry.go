@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/run"
 )
 
 const retryPause = 200 * time.Millisecond
@@ -72,11 +73,4 @@ func suggestLevelOne(err error, level kvstore.Consistency) error {
 }
 
 // sleepContext sleeps for d. It returns false if ctx is done first.
-func sleepContext(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
+func sleepContext(ctx context.Context, d time.Duration) bool { return run.Pause(ctx, d) == nil }

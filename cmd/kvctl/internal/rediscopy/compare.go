@@ -60,7 +60,6 @@ type CompareOptions struct {
 
 // A Comparison is the result of Compare.
 type Comparison struct {
-	Findings
 	Notes []string
 	// WasWritten is set if Redis is known to have been written during the comparison.
 	WasWritten bool
@@ -112,7 +111,7 @@ func (c *Client) Compare(ctx context.Context, o CompareOptions) (*Comparison, er
 	for _, database := range p.otherDatabases {
 		defer database.Close()
 	}
-	p.reader = c.newReader(ctx, o.ReadOptions, &p.result.Findings, p.compareResults)
+	p.reader = c.newReader(ctx, o.ReadOptions, new(Tally), p.compareResults)
 	if o.IsExport && p.reader.hashes == refuseHashes {
 		// An export replaces each hash by one whose fields do not expire, so no expiry can have been lost.
 		p.reader.hashes = acceptHashes

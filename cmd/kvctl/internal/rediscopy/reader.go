@@ -42,7 +42,7 @@ type reader struct {
 	limits Limits
 	now    func() time.Time
 	emit   func([]result)
-	found  *Findings
+	large  *Tally
 	hashes hashPolicy
 	// uncheckedHashes holds the hashes that wait for checkFieldExpiries.
 	uncheckedHashes []uncheckedHash
@@ -62,8 +62,8 @@ type key struct {
 	elements int64
 }
 
-func (c *Client) newReader(ctx context.Context, o ReadOptions, found *Findings, emit func([]result)) *reader {
-	return &reader{redis: c.redis, limits: o.Limits, now: c.Now, emit: emit, found: found, hashes: c.chooseHashPolicy(ctx, o)}
+func (c *Client) newReader(ctx context.Context, o ReadOptions, large *Tally, emit func([]result)) *reader {
+	return &reader{redis: c.redis, limits: o.Limits, now: c.Now, emit: emit, large: large, hashes: c.chooseHashPolicy(ctx, o)}
 }
 
 func (r *reader) readKeys(ctx context.Context, names []string) error {
@@ -265,7 +265,7 @@ func (r *reader) appendResultFromReplies(ctx context.Context, k key, read *keyRe
 
 func (r *reader) accept(k key, record records.Record) {
 	if k.kind != "string" && k.elements > LargeElements {
-		r.found.Large.Add(k.name)
+		r.large.Add(k.name)
 	}
 	r.results = append(r.results, result{record: record})
 }

@@ -32,12 +32,6 @@ type ReadOptions struct {
 	DropFieldExpiry bool
 }
 
-// Findings holds the risks that were noticed while keys were read.
-type Findings struct {
-	// Large counts the sets and hashes with more than LargeElements elements.
-	Large Tally
-}
-
 // Limits holds the sizes beyond which a key is refused.
 type Limits struct{ KeyBytes, ValueBytes int }
 
@@ -51,9 +45,9 @@ type result struct {
 }
 
 // Records iterates over the keys that begin with o.Prefix. It yields a *records.Refusal for a key that kvstore cannot
-// hold, and ends after any other error. It reads ahead while the caller stores the records. The caller may read
-// found once the iteration has ended.
-func (c *Client) Records(ctx context.Context, o ReadOptions, found *Findings) iter.Seq2[records.Record, error] {
+// hold, and ends after any other error. It reads ahead while the caller stores the records. It counts the sets and
+// hashes with more than LargeElements elements in large, which the caller may read once the iteration has ended.
+func (c *Client) Records(ctx context.Context, o ReadOptions, large *Tally) iter.Seq2[records.Record, error] {
 	return func(yield func(records.Record, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		// The goroutine below sends batches of records on chunks, and closes it when the scan ends. The buffer lets
@@ -61,7 +55,7 @@ func (c *Client) Records(ctx context.Context, o ReadOptions, found *Findings) it
 		chunks := make(chan []result, 1)
 		go func() {
 			defer close(chunks)
-			r := c.newReader(ctx, o, found, func(chunk []result) { chunks <- chunk })
+			r := c.newReader(ctx, o, large, func(chunk []result) { chunks <- chunk })
 			var err error
 			if o.Keys != nil {
 				err = c.readListedKeys(ctx, r, o.Keys)
