@@ -65,10 +65,8 @@ func checkClusterStable(s kvstore.Status, want scalingStep) error {
 // checkNotOverloaded returns an error if a member has lately refused writes, or keeps refusing calls. Refusals cause little
 // load, so the metrics of an overloaded cluster can be below their bands.
 func checkNotOverloaded(s kvstore.Status) error {
-	for _, p := range s.Problems {
-		if p.Condition == "overloaded" {
-			return errors.New("the cluster is overloaded, and refuses calls")
-		}
+	if slices.ContainsFunc(s.Problems, func(p kvstore.Problem) bool { return p.Condition == "overloaded" }) {
+		return errors.New("the cluster is overloaded, and refuses calls")
 	}
 	return nil
 }
