@@ -59,10 +59,7 @@ const (
 
 // Append encodes the batch.
 func (b *Batch) Append(dst []byte) []byte {
-	dst = binary.LittleEndian.AppendUint64(dst, b.To)
-	dst = binary.LittleEndian.AppendUint64(dst, b.Epoch)
-	dst = binary.LittleEndian.AppendUint64(dst, b.Stamp)
-	dst = binary.LittleEndian.AppendUint64(dst, b.Session)
+	dst = appendUint64s(dst, b.To, b.Epoch, b.Stamp, b.Session)
 	flags := byte(0)
 	if b.Exchanged {
 		flags |= flagExchanged
@@ -103,18 +100,14 @@ func DecodeBatch(b []byte) (Batch, error) {
 		return Batch{}, ErrMalformed
 	}
 	var err error
-	if d.Records, b, err = decodeKeyRecords(b[batchHeaderSize:], n); err == nil && len(b) != 0 {
+	if d.Records, b, err = decodeKeyRecordsInto(nil, b[batchHeaderSize:], n); err == nil && len(b) != 0 {
 		err = ErrMalformed
 	}
 	return d, err
 }
 
-// decodeKeyRecords decodes n records and returns what follows them.
-func decodeKeyRecords(b []byte, n int) ([]KeyRecord, []byte, error) {
-	return decodeKeyRecordsInto(nil, b, n)
-}
-
-// decodeKeyRecordsInto is like decodeKeyRecords but reuses the records slice if it is large enough.
+// decodeKeyRecordsInto decodes n records and returns what follows them. It reuses the records slice if it is large
+// enough.
 func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []byte, error) {
 	if n < 0 || n > len(b)/(keyRecordHeaderSize+1) {
 		// The input is too short for n records, or the 32-bit count has overflowed an int.
@@ -178,15 +171,11 @@ func (p *BatchReply) Append(dst []byte) []byte {
 // DecodeBatchReply decodes the reply to a batch of recordCount records. If the whole batch was refused, b may hold
 // just a Reply.
 func DecodeBatchReply(b []byte, recordCount int) (BatchReply, error) {
-	if len(b) < replyHeaderSize {
-		return BatchReply{}, ErrMalformed
-	}
-	head, err := DecodeReply(b[:replyHeaderSize])
+	head, b, err := CutReply(b)
 	p := BatchReply{Reply: head}
 	if err != nil || head.Status != OK {
 		return p, err
 	}
-	b = b[replyHeaderSize:]
 	if len(b) != 8+recordCount {
 		return BatchReply{}, ErrMalformed
 	}

@@ -83,9 +83,7 @@ const openExchangeHeaderSize = 1 + 8*4 + 1 + 8*4 + 4
 // Append encodes the message.
 func (o *OpenExchange) Append(dst []byte) []byte {
 	dst = append(dst, ExchangeOpen)
-	for _, x := range []uint64{o.To, o.Epoch, o.Stamp, o.From} {
-		dst = binary.LittleEndian.AppendUint64(dst, x)
-	}
+	dst = appendUint64s(dst, o.To, o.Epoch, o.Stamp, o.From)
 	flags := byte(0)
 	if o.Above {
 		flags |= 1
@@ -97,9 +95,7 @@ func (o *OpenExchange) Append(dst []byte) []byte {
 		flags |= 4
 	}
 	dst = append(dst, flags)
-	for _, x := range []uint64{o.Lo, o.Hi, o.Cut, o.Count} {
-		dst = binary.LittleEndian.AppendUint64(dst, x)
-	}
+	dst = appendUint64s(dst, o.Lo, o.Hi, o.Cut, o.Count)
 	return append(appendGCHorizons(dst, o.Horizons), o.Partitions...)
 }
 
@@ -333,15 +329,12 @@ func DecodeTokenVersions(b []byte) ([]TokenVersions, error) {
 		n := int(binary.LittleEndian.Uint16(b[8:]))
 		b = b[10:]
 		for range n {
-			if len(b) < 2 {
+			key, rest, err := decodeKey(b)
+			if err != nil || len(key) == 0 || len(rest) < 17 {
 				return nil, ErrMalformed
 			}
-			key := int(binary.LittleEndian.Uint16(b))
-			if key == 0 || len(b) < 2+key+17 {
-				return nil, ErrMalformed
-			}
-			t.Keys = append(t.Keys, b[2:2+key:2+key])
-			b = b[2+key:]
+			t.Keys = append(t.Keys, key)
+			b = rest
 			v := Version{Dot: vclock.Dot{Stamp: binary.LittleEndian.Uint64(b), Actor: binary.LittleEndian.Uint64(b[8:])}}
 			causal := b[16]
 			b = b[17:]
@@ -426,7 +419,7 @@ func DecodeExchangeMissing(b []byte) (ExchangeMissing, error) {
 		return m, ErrMalformed
 	}
 	m.Answered = binary.LittleEndian.Uint32(b)
-	if m.Records, b, err = decodeKeyRecords(b[8:], int(binary.LittleEndian.Uint32(b[4:]))); err != nil {
+	if m.Records, b, err = decodeKeyRecordsInto(nil, b[8:], int(binary.LittleEndian.Uint32(b[4:]))); err != nil {
 		return m, err
 	}
 	if len(b) < 4 {
@@ -435,15 +428,12 @@ func DecodeExchangeMissing(b []byte) (ExchangeMissing, error) {
 	n := binary.LittleEndian.Uint32(b)
 	b = b[4:]
 	for ; n > 0; n-- {
-		if len(b) < 2 {
+		key, rest, err := decodeKey(b)
+		if err != nil || len(key) == 0 {
 			return m, ErrMalformed
 		}
-		key := int(binary.LittleEndian.Uint16(b))
-		if key == 0 || len(b) < 2+key {
-			return m, ErrMalformed
-		}
-		m.Wanted = append(m.Wanted, b[2:2+key:2+key])
-		b = b[2+key:]
+		m.Wanted = append(m.Wanted, key)
+		b = rest
 	}
 	if len(b) > 0 {
 		return m, ErrMalformed
@@ -469,9 +459,7 @@ const askChecksumsHeaderSize = 1 + 8*4 + 4
 // Append encodes the message.
 func (a *AskChecksums) Append(dst []byte) []byte {
 	dst = append(dst, ExchangeChecksums)
-	for _, x := range []uint64{a.To, a.Epoch, a.Stamp, a.UpTo} {
-		dst = binary.LittleEndian.AppendUint64(dst, x)
-	}
+	dst = appendUint64s(dst, a.To, a.Epoch, a.Stamp, a.UpTo)
 	return append(binary.LittleEndian.AppendUint32(dst, a.Chunk), a.Partitions...)
 }
 

@@ -238,11 +238,7 @@ func (p *ForwardReply) AppendHead(dst []byte) ([]byte, error) {
 	if len(seen) > MaxVersionBytes {
 		return nil, ErrTooLarge
 	}
-	var unknown byte
-	if p.Unknown {
-		unknown = 1
-	}
-	dst = append(dst, byte(p.Fault), unknown, p.Required, p.Received, p.Alive)
+	dst = append(dst, byte(p.Fault), boolByte(p.Unknown), p.Required, p.Received, p.Alive)
 	dst = binary.LittleEndian.AppendUint16(dst, uint16(len(seen)))
 	dst = append(dst, seen...)
 	if p.hasRecord() {
@@ -255,11 +251,7 @@ func (p *ForwardReply) hasRecord() bool { return p.Fault == NoFault || p.Fault =
 
 // DecodeForwardReply decodes a reply. The record's value aliases b.
 func DecodeForwardReply(b []byte) (ForwardReply, error) {
-	if len(b) < replyHeaderSize {
-		return ForwardReply{}, ErrMalformed
-	}
-	head, err := DecodeReply(b[:replyHeaderSize])
-	b = b[replyHeaderSize:]
+	head, b, err := CutReply(b)
 	if err != nil || (head.Status == OK) != (len(b) > 0) {
 		return ForwardReply{}, ErrMalformed
 	}

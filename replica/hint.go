@@ -46,11 +46,8 @@ func (h *Hint) StoreKey() []byte {
 //	epoch 8 | sloppy 1 | flags 1 | stamp 8 | actor 8 | deadline 8 | value (the rest)
 func (h *Hint) StoreValue() []byte {
 	b := binary.LittleEndian.AppendUint64(make([]byte, 0, hintHeaderSize+recordHeaderSize+len(h.Value)), h.Epoch)
-	sloppy := byte(0)
-	if h.Sloppy {
-		sloppy = 1
-	}
-	return append(appendRecordHeader(append(b, sloppy), h.Record), h.Value...)
+	b = append(b, boolByte(h.Sloppy))
+	return append(appendRecordHeader(b, h.Record), h.Value...)
 }
 
 // DecodeHint decodes the results of StoreKey and StoreValue. The hint aliases both arguments.
@@ -122,9 +119,7 @@ func (q *HintRequest) AppendHead(dst []byte) []byte {
 		head |= flagSloppyHint
 	}
 	dst = append(dst, head)
-	for _, t := range q.Targets {
-		dst = binary.LittleEndian.AppendUint64(dst, t)
-	}
+	dst = appendUint64s(dst, q.Targets...)
 	return q.AppendWriteHead(dst)
 }
 
@@ -158,9 +153,7 @@ type Needs struct {
 
 // Append encodes the message.
 func (n *Needs) Append(dst []byte) []byte {
-	dst = binary.LittleEndian.AppendUint64(dst, n.To)
-	dst = binary.LittleEndian.AppendUint64(dst, n.Epoch)
-	dst = binary.LittleEndian.AppendUint64(dst, n.Stamp)
+	dst = appendUint64s(dst, n.To, n.Epoch, n.Stamp)
 	for _, p := range n.Partitions {
 		dst = binary.LittleEndian.AppendUint32(dst, p)
 	}

@@ -48,15 +48,12 @@ const keptSize = 8 + 4 + 4
 
 // Append encodes the reply.
 func (p *ConditionReply) Append(dst []byte) []byte {
-	var refuses byte
-	if p.Refuses {
-		refuses = 1
-	}
 	head := p.Reply
 	if p.Counted {
 		head.Dot = vclock.Dot{Stamp: uint64(p.Keys), Actor: 1}
 	}
-	dst = binary.LittleEndian.AppendUint32(append(head.AppendHead(dst), refuses), uint32(len(p.Incomplete)))
+	dst = append(head.AppendHead(dst), boolByte(p.Refuses))
+	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(p.Incomplete)))
 	dst = append(append(dst, p.Incomplete...), p.Needed...)
 	for _, k := range p.Kept {
 		dst = binary.LittleEndian.AppendUint64(dst, k.Target)
@@ -157,12 +154,8 @@ const (
 // Append encodes the reply.
 func (p *ExplainReply) Append(dst []byte) []byte {
 	dst = p.AppendHead(dst)
-	owner := byte(0)
-	if p.Owner {
-		owner = 1
-	}
-	dst = binary.LittleEndian.AppendUint64(append(dst, owner), p.Closed)
-	dst = binary.LittleEndian.AppendUint64(dst, p.Recorded)
+	dst = append(dst, boolByte(p.Owner))
+	dst = appendUint64s(dst, p.Closed, p.Recorded)
 	for _, m := range p.Missed {
 		flags := byte(0)
 		if m.Hint {

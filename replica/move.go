@@ -287,6 +287,14 @@ func DecodeReport(b []byte) (Report, error) {
 	return r, nil
 }
 
+// boolByte returns 1 for true and 0 for false.
+func boolByte(set bool) byte {
+	if set {
+		return 1
+	}
+	return 0
+}
+
 func appendUint64s(dst []byte, words ...uint64) []byte {
 	for _, w := range words {
 		dst = binary.LittleEndian.AppendUint64(dst, w)

@@ -57,9 +57,7 @@ func (r *RoundStep) SetActors(ownerActorIDs []uint64) {
 		return
 	}
 	r.Partitions = slices.Clone(r.Partitions)
-	for _, a := range ownerActorIDs {
-		r.Partitions = binary.LittleEndian.AppendUint64(r.Partitions, a)
-	}
+	r.Partitions = appendUint64s(r.Partitions, ownerActorIDs...)
 }
 
 // Actors returns the IDs that the owners use in version vectors, or nil if the message carries none. partitionCount
@@ -78,13 +76,9 @@ func (r *RoundStep) Actors(partitionCount int) (ownerActorIDs []uint64) {
 // Append encodes the message.
 func (r *RoundStep) Append(dst []byte) []byte {
 	dst = append(dst, r.Step)
-	for _, x := range []uint64{r.To, r.Epoch, r.Stamp, r.Round, r.Horizon} {
-		dst = binary.LittleEndian.AppendUint64(dst, x)
-	}
+	dst = appendUint64s(dst, r.To, r.Epoch, r.Stamp, r.Round, r.Horizon)
 	dst = append(dst, byte(len(r.Owners)))
-	for _, uid := range r.Owners {
-		dst = binary.LittleEndian.AppendUint64(dst, uid)
-	}
+	dst = appendUint64s(dst, r.Owners...)
 	return append(dst, r.Partitions...)
 }
 
@@ -122,9 +116,6 @@ func (r *RoundReply) Append(dst []byte) []byte { return append(r.AppendHead(dst)
 
 // DecodeRoundReply decodes the output of RoundReply.Append. Lost aliases b.
 func DecodeRoundReply(b []byte) (RoundReply, error) {
-	if len(b) < replyHeaderSize {
-		return RoundReply{}, ErrMalformed
-	}
-	p, err := DecodeReply(b[:replyHeaderSize])
-	return RoundReply{Reply: p, Lost: b[replyHeaderSize:]}, err
+	head, lost, err := CutReply(b)
+	return RoundReply{Reply: head, Lost: lost}, err
 }
