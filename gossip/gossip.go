@@ -305,9 +305,7 @@ func (g *Gossip) Members() []Member {
 func (g *Gossip) Changes() []Change {
 	var s []Change
 	for _, m := range g.changed {
-		if !m.removed {
-			s = append(s, Change{m.snapshot(), m.before})
-		}
+		s = append(s, Change{m.snapshot(), m.before})
 		m.changed = false
 	}
 	g.changed = g.changed[:0]
@@ -365,8 +363,7 @@ func (g *Gossip) removeMember(m *member) {
 	i, _ := g.searchMembers([]byte(m.id))
 	g.members = slices.Delete(g.members, i, i+1)
 	g.countByState[m.state]--
-	m.removed = true
-	gone := func(m *member) bool { return m.removed }
+	gone := func(other *member) bool { return other == m }
 	g.probeOrder = slices.DeleteFunc(g.probeOrder, gone)
 	g.probing = slices.DeleteFunc(g.probing, gone)
 	g.updates = slices.DeleteFunc(g.updates, gone)

@@ -97,8 +97,6 @@ type member struct {
 	changed bool
 	// before is the member's state at the last call of Changes.
 	before State
-	// removed is set once the member has been deleted from the table.
-	removed bool
 }
 
 // hasNewerAddrAndMeta reports whether m's address and metadata were set after the given incarnation and heartbeat.
