@@ -75,13 +75,7 @@ func isOwnerWaitingToStop(e *topology.Epoch, member int) bool {
 
 // HasTooFewOwners reports whether a data centre has fewer owners than the policy asks for.
 func HasTooFewOwners(e *topology.Epoch, centre string) bool {
-	owners := 0
-	for _, m := range e.Members {
-		if m.Weight > 0 && m.DataCenter == centre {
-			owners++
-		}
-	}
-	return e.Policy.Owners > 0 && owners < max(e.Policy.Owners, e.Ring.N())
+	return e.Policy.Owners > 0 && countOwners(e, centre) < max(e.Policy.Owners, e.Ring.N())
 }
 
 // WillMostOwnersLoseDisks reports whether a majority of the owners in e have announced their shutdown. It is
