@@ -329,25 +329,18 @@ func (a *Agent) wouldLoseMajority(replacements ...Member) bool {
 	nodes := cur.Ring.Nodes()
 	for p := range cur.Ring.Partitions() {
 		owners := cur.Ring.Owners(p)
-		lost := 0
 		for _, i := range owners {
 			if !empty[i] {
 				continue
 			}
-			lost++
-			near, nearLost := 0, 0
-			for _, j := range owners {
-				if nodes[j].DataCenter == nodes[i].DataCenter {
-					near++
-					if empty[j] {
-						nearLost++
-					}
-				}
-			}
+			isNear := func(j int32) bool { return nodes[j].DataCenter == nodes[i].DataCenter }
+			near := countMembers(owners, isNear)
+			nearLost := countMembers(owners, func(j int32) bool { return isNear(j) && empty[j] })
 			if near > 1 && nearLost > near/2 {
 				return true
 			}
 		}
+		lost := countMembers(owners, func(i int32) bool { return empty[i] })
 		if lost > len(owners)/2 {
 			return true
 		}
