@@ -93,11 +93,6 @@ type sizeRowWithLink struct {
 	rowLink
 }
 
-func (h *handler) serveUsage(w http.ResponseWriter, r *http.Request) {
-	u, err := readWithConcurrencyLimit(h, r, h.readUsage)
-	writeJSON(w, u, err)
-}
-
 func (h *handler) readUsage(r *http.Request) (usageReportWithLinks, error) {
 	q, err := parseQuery(r)
 	if err != nil {
