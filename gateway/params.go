@@ -87,9 +87,7 @@ func (p *params) set(name, value string) (err error) {
 	case "ttl_if_none":
 		p.ttlIfNone, err = parseDuration(value)
 	case "get":
-		if p.returnCount, err = strconv.ParseBool(value); err != nil {
-			return errors.New("use true or false")
-		}
+		p.returnCount, err = parseBool(value)
 	case "timeout":
 		p.timeout, err = parseDuration(value)
 	case "replaces":
@@ -99,23 +97,24 @@ func (p *params) set(name, value string) (err error) {
 		}
 		p.replaces = kvstore.Replaces(v)
 	case "sloppy":
-		if p.sloppy, err = strconv.ParseBool(value); err != nil {
-			return errors.New("use true or false")
-		}
+		p.sloppy, err = parseBool(value)
 	case "keep_ttl":
-		if p.keepTTL, err = strconv.ParseBool(value); err != nil {
-			return errors.New("use true or false")
-		}
+		p.keepTTL, err = parseBool(value)
 	case "heartbeat":
-		if p.heartbeat, err = strconv.ParseBool(value); err != nil {
-			return errors.New("use true or false")
-		}
+		p.heartbeat, err = parseBool(value)
 	case "limit":
 		if p.limit, err = strconv.Atoi(value); err != nil || p.limit < 1 {
 			return errors.New("use a number from 1")
 		}
 	}
 	return err
+}
+
+func parseBool(s string) (bool, error) {
+	if b, err := strconv.ParseBool(s); err == nil {
+		return b, nil
+	}
+	return false, errors.New("use true or false")
 }
 
 func parseDuration(s string) (time.Duration, error) {
