@@ -38,18 +38,11 @@ func (g *ShutdownGate) ActiveCalls() int64 { return g.state.Load() >> 1 }
 // RefuseNewCalls makes the gate refuse new calls, and reports whether it was still open. Drained is closed when the last
 // active call leaves.
 func (g *ShutdownGate) RefuseNewCalls() (wasOpen bool) {
-	for {
-		s := g.state.Load()
-		if s&1 == 1 {
-			return false
-		}
-		if g.state.CompareAndSwap(s, s|1) {
-			if s == 0 {
-				g.signalDrained()
-			}
-			return true
-		}
+	before := g.state.Or(1)
+	if before == 0 {
+		g.signalDrained()
 	}
+	return before&1 == 0
 }
 
 // signalDrained closes the channel Drained, unless it is closed already. It may run more than once, because each
