@@ -18,7 +18,6 @@ import (
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/vclock"
 )
 
 var ctx = context.Background()
@@ -203,12 +202,9 @@ func OwnerIDsFunc(c *kvtest.Cluster) (ownersOfKey func(key string) []string) {
 // ActorOf returns the writer's ID (actor) from the version of a last-writer-wins write.
 func ActorOf(t *testing.T, v kvstore.Version) uint64 {
 	t.Helper()
-	text, err := v.MarshalText()
-	require.NoError(t, err)
-	var seen vclock.Version
-	require.NoError(t, seen.UnmarshalText(text))
-	require.NotZero(t, seen.Past.Floor.Actor)
-	return seen.Past.Floor.Actor
+	actor := v.Clock().Past.Floor.Actor
+	require.NotZero(t, actor)
+	return actor
 }
 
 // ErrorOfBatchOp returns the error of a batch's i-th operation. If err is not a *kvstore.BatchError, it returns err.
