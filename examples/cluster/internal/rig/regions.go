@@ -2,9 +2,7 @@ package rig
 
 import (
 	"context"
-	"errors"
 	"hash/crc32"
-	"io/fs"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -63,11 +61,7 @@ func (t *demoRun) crossRegionConsistency() kvstore.Consistency {
 func (t *demoRun) linkCutMarkerPath() string { return filepath.Join(t.dir, "link-is-cut") }
 
 func (g *interactiveDemo) restoreLink() error {
-	err := os.Remove(g.linkCutMarkerPath())
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
+	return os.RemoveAll(g.linkCutMarkerPath())
 }
 
 // linkState returns the state of the link between the regions: "up", "cut", or "" without -regions.

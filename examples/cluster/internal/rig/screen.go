@@ -70,12 +70,11 @@ func newScreen(out io.Writer, t *demoRun, size func() (width, height int)) *scre
 func (s *screen) open() {
 	fmt.Fprint(s.out, hideCursor)
 	s.loop.Go(func() {
-		tick := time.NewTicker(paintInterval)
-		defer tick.Stop()
+		tick := time.Tick(paintInterval)
 		for {
 			s.paint(false)
 			select {
-			case <-tick.C:
+			case <-tick:
 			case <-s.stop:
 				s.paint(true)
 				return
