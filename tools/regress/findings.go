@@ -115,26 +115,19 @@ func (f *findings) excuse(d difference) bool {
 	return false
 }
 
-// add reports a difference as a regression, unless it is intended.
-func (f *findings) add(title string, details ...string) {
-	if !f.excuse(difference{title: title}) {
-		f.report(title, details)
-	}
-}
-
 // addSimulated reports the first of d and its successors that is not intended. The later ones may follow from it.
 func (f *findings) addSimulated(part string, seed uint64, d *difference) {
 	for ; d != nil; d = d.next {
 		titled := *d
 		titled.title = part + ": " + d.title
 		if !f.excuse(titled) {
-			f.report(titled.title, append(d.details, replayCommand(part, seed)))
+			f.report(titled.title, append(d.details, replayCommand(part, seed))...)
 			return
 		}
 	}
 }
 
-func (f *findings) report(title string, details []string) {
+func (f *findings) report(title string, details ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.mu.regressions++

@@ -80,13 +80,13 @@ func runOldTestsOfModule(ctx context.Context, src sources, tree, module string, 
 		switch {
 		case found.excuse(difference{title: title}):
 		case f.test == "":
-			found.add(title, excerpt(f.output))
+			found.report(title, excerpt(f.output))
 		case passes(ctx, filepath.Join(tree, dir), f.test, 3):
 			fmt.Println("flaky, since it then passed three times:", title)
 		case !passes(ctx, filepath.Join(src.before, dir), f.test, 1):
 			fmt.Println("not compared, since the old version fails too:", title)
 		default:
-			found.add(title, excerpt(f.output))
+			found.report(title, excerpt(f.output))
 		}
 	}
 	return ctx.Err()

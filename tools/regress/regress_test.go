@@ -47,8 +47,8 @@ func TestDifferenceExcusesOnlyItsTitleInOlderReleases(t *testing.T) {
 	must(t, err)
 	for release, want := range map[string]int{"0.8.0": 1, "0.9.0": 1, "0.10.0": 2} {
 		found := newFindings(t.Output(), list, release)
-		found.add("test: . TestA")
-		found.add("test: . TestAB")
+		found.addSimulated("test", 1, &difference{title: ". TestA"})
+		found.addSimulated("test", 1, &difference{title: ". TestAB"})
 		if got := found.summarize(); got != want {
 			t.Errorf("from %s: %d regressions, want %d", release, got, want)
 		}
