@@ -247,7 +247,7 @@ func buildMutation[Option any](p crdtLocation, m crdt.Mutation, opts []Option) (
 		case keepTTLOption:
 			keep = true
 		default:
-			return m, Default, errs.Invalidf("a change of a counter, set or map takes no condition{, no Sloppy and no Replaces|}")
+			return m, Default, errs.Invalidf("a change to a counter, set or map cannot have a condition{, Sloppy or Replaces|}")
 		}
 	}
 	if expires && m.TTL < time.Millisecond {

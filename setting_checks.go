@@ -36,7 +36,7 @@ func (o *Options) ineffectiveSettings(given settings.Given) []string {
 		// A line ending in UTF-16 looks like a second line, but the encoding has its own warning.
 		if given.Has(t.flag) && strings.Contains(secret.Bare(t.token), "\n") && settings.SecretEncodingWarning(t.flag, t.token) == "" {
 			all = append(all, fmt.Sprintf(
-				"--%s has several lines, which are one token that HTTP cannot carry; give a second token as --second-%[1]s", t.flag))
+				"--%s has several lines, which form one token that HTTP cannot carry; give a second token as --second-%[1]s", t.flag))
 		}
 	}
 	// A restore needs the archive's key too.
@@ -48,13 +48,13 @@ func (o *Options) ineffectiveSettings(given settings.Given) []string {
 		{o.Archive == nil && given.IsEmpty("archive"),
 			"--archive is given, but empty, so the node keeps no archive; set it to a URL, or leave it out"},
 		{o.Archive == nil && !given.IsEmpty("archive") && (hasUnusedKey || given.Has("archive-keep", "archive-every")),
-			"settings of an archive are given without --archive, so the node keeps no archive; set that to a URL, or leave them out"},
+			"archive settings are given without --archive, so the node keeps no archive; set that to a URL, or leave them out"},
 		{given.Has("weight") && o.Proxy && o.Weight != 0, "--weight is ignored, since --proxy makes the node hold no data"},
 		// --persistent needs no warning, because a node without --owners always behaves as it says.
 		{given.Has("replace-after") && o.Owners == 0, "--replace-after is ignored without --owners"},
 		{given.Has("stop-within") && o.Owners == 0 && !o.runByService, "--stop-within is ignored without --owners"},
 		{given.Has("cold-after") && o.ColdBottom && o.ColdAfter != 0,
-			"--cold-after is ignored, since --cold-bottom moves tables whatever their age"},
+			"--cold-after is ignored, since --cold-bottom moves tables regardless of age"},
 		{o.lacksSeeds(given), "--seeds is not set, so with a new directory this instance serves an empty cluster of its own; " +
 			"set it to the name or the addresses of all instances"},
 	} {

@@ -39,7 +39,7 @@ func (o *Options) validate() error {
 	case o.WatchBytes < 0:
 		return errs.Invalidf("{Options.WatchBytes|--watch-bytes} is %d; use at least 1, or 0 for the default", o.WatchBytes)
 	case o.MoveBytesPerSecond < 0:
-		return errs.Invalidf("{Options.MoveBytesPerSecond|--move-bytes-per-second} is negative; use 0 for no cap")
+		return errs.Invalidf("{Options.MoveBytesPerSecond|--move-bytes-per-second} is negative; use 0 for no limit")
 	case o.ColdAfter < 0:
 		return errs.Invalidf("{Options.ColdAfter|--cold-after} is negative; use 0 for the default")
 	case o.ColdAfter > 0 && o.ColdDir == "":
@@ -51,7 +51,7 @@ func (o *Options) validate() error {
 	case o.MaxClockOffset < 0 || o.MaxRequest < 0 || o.GossipInterval < 0 || o.SuspectAfter < 0:
 		return errs.Invalidf("{Options.MaxClockOffset|--max-clock-offset}, {MaxRequest|--max-request}, {GossipInterval|--gossip-interval} and {SuspectAfter|--suspect-after} must not be negative")
 	case max(len(o.NodeID), len(o.Cluster), len(o.Zone), len(o.DataCenter), len(o.Advertise)) > maxNameBytes:
-		return errs.Invalidf("{Options.NodeID|--node-id}, {Cluster|--cluster}, {Zone|--zone}, {DataCenter|--data-center} and {Advertise|--advertise} are at most %d bytes",
+		return errs.Invalidf("{Options.NodeID|--node-id}, {Cluster|--cluster}, {Zone|--zone}, {DataCenter|--data-center} and {Advertise|--advertise} are limited to %d bytes",
 			maxNameBytes)
 	case o.MaxRequest < time.Millisecond || o.GossipInterval < time.Millisecond || o.SuspectAfter < time.Millisecond:
 		return errs.Invalidf("{Options.MaxRequest|--max-request} is %v, {GossipInterval|--gossip-interval} %v and {SuspectAfter|--suspect-after} %v; use at least 1ms",
@@ -60,7 +60,7 @@ func (o *Options) validate() error {
 	for _, n := range []struct{ option, name string }{{"{Options.NodeID|--node-id}", o.NodeID}, {"{Options.Cluster|--cluster}", o.Cluster},
 		{"{Options.Zone|--zone}", o.Zone}, {"{Options.DataCenter|--data-center}", o.DataCenter}} {
 		if !access.IsPrintableLine(n.name) {
-			return errs.Invalidf("%s is %q; use printable characters, without blanks at either end", wording.Of(n.option), n.name)
+			return errs.Invalidf("%s is %q; use printable characters, without leading or trailing spaces", wording.Of(n.option), n.name)
 		}
 	}
 	if o.Conflicts.isNilMergeFunc() {
@@ -89,12 +89,12 @@ func (o *Options) validateOwnerPolicy() error {
 			o.ReplaceAfter, o.StopWithin)
 	case o.Owners == 0:
 	case o.N < 3:
-		return errs.Invalidf("{Options.Owners|--owners} needs 3 replicas or more, so that most outlive a dead owner; {N|--replicas} is %d",
+		return errs.Invalidf("{Options.Owners|--owners} needs 3 replicas or more, so that a majority survives one loss; {N|--replicas} is %d",
 			o.N)
 	case o.Owners < o.N:
 		return errs.Invalidf("{Options.Owners|--owners} is %d; use at least %d, the number of replicas", o.Owners, o.N)
 	case o.Bootstrap:
-		return errs.Invalidf("{Options.Owners|--owners} excludes {Bootstrap|--bootstrap}, by which each instance could form a cluster; use {Expect|--expect}")
+		return errs.Invalidf("{Options.Owners|--owners} excludes {Bootstrap|--bootstrap}, with which each instance could form a cluster; use {Expect|--expect}")
 	case o.SloppyQuorum:
 		return errs.Invalidf("{Options.Owners|--owners} excludes {SloppyQuorum|--sloppy-quorum}, since writes would be lost with standbys; leave one of them out")
 	case o.Persistent && volatile:

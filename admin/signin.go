@@ -16,7 +16,7 @@ func isSignInPrompt(r *http.Request, refusal *web.Problem) bool {
 
 // promptForSignIn refuses r with a message that names the token for the console.
 func (h *handler) promptForSignIn(w http.ResponseWriter, r *http.Request, refusal *web.Problem) {
-	prompt := web.NewProblem(refusal.Status, refusal.Code, "the node wants "+h.describeTokens(&h.guard, "admin.Options.Token"))
+	prompt := web.NewProblem(refusal.Status, refusal.Code, "the node requires "+h.describeTokens(&h.guard, "admin.Options.Token"))
 	if r.Header.Get("Authorization") == "" {
 		// A newly opened console has no token yet, which is no event for the audit log.
 		prompt.Send(w)

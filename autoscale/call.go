@@ -33,7 +33,7 @@ func (s *scaler) callProvisioner(ctx context.Context) error {
 	do := s.provisioner.Stop
 	onSuccess := stepIdle
 	onFailure := stepIdle
-	why := "Stop keeps failing; the node is no member, so stop it yourself"
+	why := "Stop keeps failing; the node is not a member, so stop it yourself"
 	if s.intent.Step == stepStart {
 		do = s.provisioner.Start
 		onSuccess = stepJoin

@@ -59,7 +59,7 @@ func (s *scaler) measureLoads(ctx context.Context) (map[string][]nodeLoad, error
 		i := r.Index(l.ID)
 		owns := i >= 0 && r.Nodes()[i].Weight > 0
 		if l.Err != nil && (owns || !s.usesStandbys()) {
-			return nil, fmt.Errorf("%s does not tell its load: %v", l.ID, l.Err)
+			return nil, fmt.Errorf("%s does not report its load: %v", l.ID, l.Err)
 		}
 		if owns {
 			n := r.Nodes()[i]

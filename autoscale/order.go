@@ -60,7 +60,7 @@ func (s *scaler) awaitJoin(ctx context.Context, status kvstore.Status, m *kvstor
 	case m != nil && status.Change != nil && status.Change.Waiting == "":
 		s.lastProgress = time.Now()
 	case time.Since(s.lastProgress) > s.Timeout:
-		return s.abandonStep(ctx, stepCancel, "it has not come, or does not get its data")
+		return s.abandonStep(ctx, stepCancel, "it has not joined, or is not receiving its data")
 	}
 	return nil
 }
@@ -72,7 +72,7 @@ func (s *scaler) awaitLeave(ctx context.Context, status kvstore.Status, m *kvsto
 	case m.Leaving:
 		s.lastProgress = time.Now()
 	case time.Since(s.lastProgress) > s.Timeout:
-		return s.abandonStep(ctx, stepIdle, "it does not leave: it is down, or does not call Run")
+		return s.abandonStep(ctx, stepIdle, "it is not leaving: it is down, or does not call Run")
 	case m.Self && s.intent.Tries == 0:
 		return s.leaveCluster(ctx, status)
 	}

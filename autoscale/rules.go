@@ -66,7 +66,7 @@ func checkClusterStable(s kvstore.Status, want scalingStep) error {
 // load, so the metrics of an overloaded cluster can be below their bands.
 func checkNotOverloaded(s kvstore.Status) error {
 	if slices.ContainsFunc(s.Problems, func(p kvstore.Problem) bool { return p.Condition == "overloaded" }) {
-		return errors.New("the cluster is overloaded, and refuses calls")
+		return errors.New("the cluster is overloaded and is refusing calls")
 	}
 	return nil
 }

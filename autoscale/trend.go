@@ -45,7 +45,7 @@ func (p Policy) checkCapacityAfterRemoval(t *loadTrend, plan kvstore.Plan) error
 		for _, m := range plan.Members {
 			mean := t.sums[[2]string{f.name, m.ID}] / float64(t.measurements)
 			if mean*float64(m.After)/float64(max(m.Before, 1)) > f.High {
-				return fmt.Errorf("with one node less, %s of %s would be above %v", f.name, m.ID, f.High)
+				return fmt.Errorf("with one node fewer, %s of %s would be above %v", f.name, m.ID, f.High)
 			}
 		}
 	}

@@ -151,7 +151,7 @@ func (s Set) String() string {
 	}
 	w.Flush()
 	if !s.AsOf.IsZero() {
-		fmt.Fprintf(&b, "every write that a quorum acknowledged before %s is there\n", s.AsOf.Format(time.RFC3339))
+		fmt.Fprintf(&b, "every write that a quorum acknowledged before %s is included\n", s.AsOf.Format(time.RFC3339))
 	}
 	return b.String()
 }

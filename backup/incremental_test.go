@@ -342,7 +342,7 @@ func TestPruneCountsFromTheGivenBackup(t *testing.T) {
 	}
 	for _, wrong := range []string{"", nightly, "node", nightly + "/000009-20260101T000000Z"} {
 		_, err := s.db.PruneBackups(t.Context(), wrong, 1)
-		require.ErrorContains(t, err, "no incremental backup", wrong)
+		require.ErrorContains(t, err, "not an incremental backup", wrong)
 	}
 	_, err := s.db.PruneBackups(t.Context(), dirs[2], 0)
 	require.ErrorIs(t, err, kvstore.ErrInvalid)

@@ -126,7 +126,7 @@ func (l *link) withdrawIfWrongNode(remote transport.Identity) error {
 	if !wrong {
 		return nil
 	}
-	err := fmt.Errorf("%w, %q; if that lasts, check what it resolves to", errWrongNode, remote.Node)
+	err := fmt.Errorf("%w, %q; if this persists, check what it resolves to", errWrongNode, remote.Node)
 	if wasInUse {
 		l.updateAndPublishRoutes(func() { l.err = err })
 		l.life.SleepUnlessStopped(heartbeatTimeout)

@@ -68,7 +68,7 @@ func (m *memberTracker) buildTableLocked() *routingTable {
 			t.addrErrors = append(t.addrErrors, fmt.Errorf("%s: %w", s.name, s.err))
 		} else if s.addrs == nil {
 			t.allProbed = false
-			t.addrErrors = append(t.addrErrors, fmt.Errorf("%s: the DNS has given %w", s.name, errs.NoAnswer))
+			t.addrErrors = append(t.addrErrors, fmt.Errorf("%s: DNS returned %w", s.name, errs.NoAnswer))
 		}
 	}
 	for _, l := range m.mu.links {

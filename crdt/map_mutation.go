@@ -99,7 +99,7 @@ func (e *mapEdit) contentToChange(f Field) (stateContent, error) {
 	case !changed:
 		return e.before.get(f), nil
 	case !e.changes[i].store.isEmpty():
-		return stateContent{}, fmt.Errorf("%w: more than one change of the field %q", ErrLimit, f.Name)
+		return stateContent{}, fmt.Errorf("%w: more than one change to the field %q", ErrLimit, f.Name)
 	}
 	return stateContent{}, nil
 }

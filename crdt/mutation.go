@@ -57,15 +57,15 @@ func (m *Mutation) Check() error {
 		return fmt.Errorf("%w: a value cannot be a %v", ErrKind, m.Kind)
 	}
 	if m.TTL < time.Millisecond && (m.TTL != 0 || m.IfNone) {
-		return fmt.Errorf("%w: a TTL of %v, at least 1ms", ErrLimit, m.TTL)
+		return fmt.Errorf("%w: a TTL of %v; the minimum is 1ms", ErrLimit, m.TTL)
 	}
 	if n := len(m.Request); n > MaxRequestBytes {
-		return fmt.Errorf("%w: a request id of %d bytes, at most %d", ErrLimit, n, MaxRequestBytes)
+		return fmt.Errorf("%w: a request id of %d bytes; the limit is %d", ErrLimit, n, MaxRequestBytes)
 	}
 	for _, names := range [...][]string{{m.Field.Name}, m.Add, m.Drop} {
 		for _, name := range names {
 			if n := len(name); n > MaxNameBytes {
-				return fmt.Errorf("%w: a name of %d bytes, at most %d", ErrLimit, n, MaxNameBytes)
+				return fmt.Errorf("%w: a name of %d bytes; the limit is %d", ErrLimit, n, MaxNameBytes)
 			}
 		}
 	}

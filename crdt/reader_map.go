@@ -143,7 +143,7 @@ func (r *reader) validateField(previous encodedFieldKey) encodedFieldKey {
 			return d
 		})
 	default:
-		r.fail("unknown kind of a field")
+		r.fail("unknown kind of field")
 	}
 	if items == 0 {
 		r.fail("an empty field")

@@ -51,7 +51,7 @@ var (
 	// ErrMalformed means that the input is not a valid encoding.
 	ErrMalformed = errors.New("crdt: malformed encoding")
 	// ErrKind means that a state's kind does not match the mutation, or the state that it is merged with.
-	ErrKind = errors.New("crdt: another kind of value")
+	ErrKind = errors.New("crdt: wrong kind of value")
 	// ErrOverflow means that a count is, or would be, outside the int64 range.
 	ErrOverflow = errors.New("crdt: the count does not fit into 64 bits")
 	// ErrLimit means that an element, a name or a request ID is too long.

@@ -62,7 +62,7 @@ func (w batchWrite) addTo(b *kvstore.Batch, p params) error {
 	case !w.Delete:
 		b.Put(key, []byte(*w.Value), putOrDeleteOptions[kvstore.PutOption](&p)...)
 	case w.TTL != nil:
-		return errors.New("a delete has no ttl")
+		return errors.New("a delete cannot have a ttl")
 	default:
 		b.Delete(key, putOrDeleteOptions[kvstore.DeleteOption](&p)...)
 	}

@@ -63,7 +63,7 @@ func (c *call) reserveMemory(n int) error {
 	c.reservedBytes += int64(n)
 	if all := c.handler.buffered.Add(int64(n)); all > c.handler.opts.MaxBufferedBytes && all > c.reservedBytes {
 		c.releaseMemory(n)
-		return fmt.Errorf("%w: other requests hold the gateway's %d bytes of buffers; try again",
+		return fmt.Errorf("%w: other requests are using the gateway's %d bytes of buffers; try again",
 			kvstore.ErrOverloaded, c.handler.opts.MaxBufferedBytes)
 	}
 	return nil
@@ -144,7 +144,7 @@ func (c *call) readBody() ([]byte, error) {
 
 func (c *call) bodyError(err error) error {
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return fmt.Errorf("%w: a body may have %d bytes", kvstore.ErrValueTooLarge, c.handler.opts.MaxBodyBytes)
+		return fmt.Errorf("%w: a body is limited to %d bytes", kvstore.ErrValueTooLarge, c.handler.opts.MaxBodyBytes)
 	}
 	if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
 		return web.NewProblem(http.StatusRequestTimeout, "slow_body",

@@ -38,7 +38,7 @@ func (p *params) parse(query string, allowed []string) error {
 		name, escaped, _ := strings.Cut(pair, "=")
 		i := slices.Index(allowed, name)
 		if i < 0 {
-			return invalidf("unknown parameter %.40q; this request takes %v, and a ? in a key is written %%3F", name, allowed)
+			return invalidf("unknown parameter %.40q; this request accepts %v, and a ? in a key is written %%3F", name, allowed)
 		}
 		if seen&(1<<i) != 0 {
 			return invalidf("%s is given twice", name)
@@ -93,7 +93,7 @@ func (p *params) set(name, value string) (err error) {
 	case "replaces":
 		var v kvstore.Version
 		if text, _, _ := strings.Cut(unquoteETag(value), siblingCountSeparator); text == "" || v.UnmarshalText([]byte(text)) != nil {
-			return errors.New("use the ETag or the version of an earlier answer")
+			return errors.New("use the ETag or the version of an earlier response")
 		}
 		p.replaces = kvstore.Replaces(v)
 	case "sloppy":
@@ -104,7 +104,7 @@ func (p *params) set(name, value string) (err error) {
 		p.heartbeat, err = parseBool(value)
 	case "limit":
 		if p.limit, err = strconv.Atoi(value); err != nil || p.limit < 1 {
-			return errors.New("use a number from 1")
+			return errors.New("use a number of at least 1")
 		}
 	}
 	return err

@@ -99,7 +99,7 @@ func (b *Bucket) runRequest(ctx context.Context, mutates bool, size int, fn func
 	}
 	b.requestsInWindow++
 	if limit := b.faults.RequestsPerSecond; limit > 0 && b.requestsInWindow > limit {
-		return errors.New("kvtest: the bucket asks to slow down")
+		return errors.New("kvtest: the bucket is throttling requests")
 	}
 	err := fn()
 	if mutates && b.faults.LosesAnswers {
@@ -199,7 +199,7 @@ func CheckBucket(t testing.TB, b kvstore.Bucket, objects int) {
 	list := func(after string) (all []string) {
 		for {
 			page, err := b.List(ctx, after)
-			expect(err == nil && (len(page) == 0 || page[0] > after), "List after %q gives %.3q, %v", after, page, err)
+			expect(err == nil && (len(page) == 0 || page[0] > after), "List after %q returned %.3q, %v", after, page, err)
 			if len(page) == 0 {
 				return all
 			}
@@ -220,7 +220,7 @@ func CheckBucket(t testing.TB, b kvstore.Bucket, objects int) {
 	for _, r := range [][2]int{{0, len(data)}, {0, 1}, {5000, 4096}, {len(data) - 10, 100}, {len(data), 1}, {len(data) + 7, 9}} {
 		got, err := b.Get(ctx, names[0], int64(r[0]), r[1])
 		want := data[min(r[0], len(data)):min(r[0]+r[1], len(data))]
-		expect(err == nil && bytes.Equal(got, want), "Get of %d bytes from %d gives %d, or other ones: %v", r[1], r[0], len(got), err)
+		expect(err == nil && bytes.Equal(got, want), "Get of %d bytes from %d returned %d, or the wrong ones: %v", r[1], r[0], len(got), err)
 	}
 
 	for i := range objects {
@@ -228,7 +228,7 @@ func CheckBucket(t testing.TB, b kvstore.Bucket, objects int) {
 		err := b.Put(ctx, names[i+1], data[:9])
 		expect(err == nil, "Put: %v", err)
 	}
-	expect(slices.Equal(list(""), names) && slices.Equal(list("b"), names[1:]), "List does not give all names in order")
+	expect(slices.Equal(list(""), names) && slices.Equal(list("b"), names[1:]), "List does not return all names in order")
 
 	for _, name := range append(names, "never-there") {
 		err := b.Delete(ctx, name)
@@ -236,5 +236,5 @@ func CheckBucket(t testing.TB, b kvstore.Bucket, objects int) {
 	}
 	_, err = b.Get(ctx, names[0], 0, 1)
 	expect(errors.Is(err, fs.ErrNotExist), "Get of a deleted object fails with %v, which is not fs.ErrNotExist", err)
-	expect(list("") == nil, "List gives deleted objects")
+	expect(list("") == nil, "List returns deleted objects")
 }

@@ -43,7 +43,7 @@ func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 		cl, err = client.Dial(context.Background(), addrs, &opts)
 	}
 	if err != nil {
-		c.T.Fatalf("the client does not connect: %v", err)
+		c.T.Fatalf("the client cannot connect: %v", err)
 	}
 	c.clients = append(c.clients, cl)
 	return cl

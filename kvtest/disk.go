@@ -51,7 +51,7 @@ func (c *Cluster) PutDisk(i int, replacement *vfs.Mem) {
 	c.T.Helper()
 	n := c.nodes[i]
 	if n.Runs() {
-		c.T.Fatalf("node %d runs: stop or crash it before its disk is replaced", i)
+		c.T.Fatalf("node %d is running: stop or crash it before its disk is replaced", i)
 	}
 	<-n.lastProcess.Load().ended
 	n.disk = replacement

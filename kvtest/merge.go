@@ -19,7 +19,7 @@ const mergeCases = 20_000
 func CheckMerge(t testing.TB, merge func(a, b []byte) []byte, randomValue func(r *rand.Rand) []byte) {
 	t.Helper()
 	if found := findMergeLawViolation(merge, randomValue); found != "" {
-		t.Errorf("kvtest: the merge function is not fit for kvstore.MergeFunc:\n%s", found)
+		t.Errorf("kvtest: the merge function is not valid for kvstore.MergeFunc:\n%s", found)
 	}
 }
 

@@ -165,7 +165,7 @@ func (c *Cluster) Restart(i int) {
 	db, err := kvstore.Open("/node", o)
 	if err != nil {
 		close(b.ended)
-		c.T.Errorf("node %d does not start: %v", i, err)
+		c.T.Errorf("node %d failed to start: %v", i, err)
 		return
 	}
 	b.db = db
@@ -178,7 +178,7 @@ func (c *Cluster) Stop(i int) {
 	b := c.mustBeRunning(i)
 	c.nodes[i].process.Store(nil)
 	if err := b.db.Close(); err != nil {
-		c.T.Errorf("node %d does not close cleanly: %v", i, err)
+		c.T.Errorf("node %d did not close cleanly: %v", i, err)
 	}
 	close(b.ended)
 }
@@ -233,7 +233,7 @@ func (c *Cluster) mustBeRunning(i int) *nodeProcess {
 	c.T.Helper()
 	b := c.nodes[i].process.Load()
 	if b == nil {
-		c.T.Fatalf("node %d does not run", i)
+		c.T.Fatalf("node %d is not running", i)
 	}
 	return b
 }

@@ -148,7 +148,7 @@ func (k *lockKey) checkKVSupportsConditions(ctx context.Context) error {
 	}
 	switch {
 	case put == nil || deleted == nil:
-		return errs.Invalidf("%T ignores conditions, so a lock on it would have many holders; let it pass on all options of its writes", k.kv)
+		return errs.Invalidf("%T ignores conditions, so a lock on it would have many holders; make it pass on all write options", k.kv)
 	case errors.Is(deleted, kvstore.ErrConflict):
 		return nil
 	}

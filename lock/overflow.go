@@ -157,7 +157,7 @@ func (o *overflowQueue) findLastQueueSegment(ctx context.Context, low, high int6
 	return 0, kvstore.Item{}, nil
 }
 
-var errNotACounter = errors.New("lock: the key of the queue's counter has another value")
+var errNotACounter = errors.New("lock: the queue's counter key has an unexpected value")
 
 // decodeArrivalCounter returns the next waiter's sequence number, which is 0 if there is no counter.
 func decodeArrivalCounter(it kvstore.Item) (int64, error) {

@@ -106,7 +106,7 @@ func (t *Tree) walFullError() error {
 	if isDiskFault(err) {
 		return err
 	}
-	return fmt.Errorf("lsm: the log has no space for what was accepted before: %w", err)
+	return fmt.Errorf("lsm: the log has no space for writes that were already accepted: %w", err)
 }
 
 // Refuses reports whether puts are currently refused, because the volume is full or the disk has failed.

@@ -28,7 +28,7 @@ func (t *Tree) removeOrRetryLater(name string) {
 	t.leftovers.names = append(t.leftovers.names, name)
 	t.leftovers.Unlock()
 	if first {
-		t.o.Logger.Warn("lsm: files that are no longer needed cannot be removed now, and keep their space until they can", "error", err)
+		t.o.Logger.Warn("lsm: files that are no longer needed cannot be removed now, and use disk space until they can be", "error", err)
 	}
 }
 

@@ -57,7 +57,7 @@ func (s *leafRecordSubset) scanRecords(read Reader, visit func(e recordFingerpri
 	var outside error
 	err := read(s.leaf.Lo, s.leaf.Hi, func(token uint64, d Digest) {
 		if !s.leaf.contains(token) {
-			outside = fmt.Errorf("merkle: asked for tokens %x to %x, the Reader gave %x", s.leaf.Lo, s.leaf.Hi, token)
+			outside = fmt.Errorf("merkle: asked for tokens %x to %x, the Reader returned %x", s.leaf.Lo, s.leaf.Hi, token)
 			return
 		}
 		if short := s.salt.Short(d); s.contains(short) {

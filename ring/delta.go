@@ -86,7 +86,7 @@ func DecodeDelta(b []byte, base *Ring) (*Ring, error) {
 		r.changed[p] = r.epoch - d.uvarint()
 	}
 	if d.bad {
-		return nil, fmt.Errorf("%w: a delta is cut short", ErrCorrupt)
+		return nil, fmt.Errorf("%w: a delta is truncated", ErrCorrupt)
 	}
 	whole, _ := r.AppendBinary(nil)
 	return Decode(whole)

@@ -78,7 +78,7 @@ func Decode(b []byte) (*Ring, error) {
 		}
 	}
 	if d.bad {
-		return nil, fmt.Errorf("%w: nodes are cut short", ErrCorrupt)
+		return nil, fmt.Errorf("%w: nodes are truncated", ErrCorrupt)
 	}
 	if err := checkNodes(nodes); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -89,7 +89,7 @@ func Decode(b []byte) (*Ring, error) {
 	}
 	q := 1 << log
 	if len(d.rest) < q*(r.r+1) {
-		return nil, fmt.Errorf("%w: partitions are cut short", ErrCorrupt)
+		return nil, fmt.Errorf("%w: partitions are truncated", ErrCorrupt)
 	}
 	r.shift = uint(64 - log)
 	r.changed = make([]uint64, q)

@@ -97,7 +97,7 @@ func (r *Ring) Carry(newEpoch uint64, nodes []Node, lastChanged func(p int) uint
 		return slices.DeleteFunc(slices.Clone(all), func(n Node) bool { return n.Weight == 0 })
 	}
 	if newEpoch < r.epoch || !slices.Equal(weighted(nodes), weighted(r.nodes)) {
-		return nil, fmt.Errorf("ring: the placement of epoch %d does not fit these nodes in epoch %d, use Rebalance", r.epoch, newEpoch)
+		return nil, fmt.Errorf("ring: the placement of epoch %d does not fit these nodes in epoch %d; use Rebalance", r.epoch, newEpoch)
 	}
 	next, err := newRing(newEpoch, r.Partitions(), r.n, nodes)
 	if err != nil {
@@ -174,7 +174,7 @@ func (l *layout) unmetConstraints(replicas int) []string {
 			where = fmt.Sprintf(" in data centre %q", names[c])
 		}
 		if r < replicas {
-			s = append(s, fmt.Sprintf("%d replicas are wanted%s, only %d nodes hold data", replicas, where, r))
+			s = append(s, fmt.Sprintf("%d replicas are wanted%s, but only %d nodes hold data", replicas, where, r))
 		}
 		zones, maxPerZone := 0, 0
 		for z, dc := range d.dc {

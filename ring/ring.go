@@ -60,10 +60,10 @@ func New(partitions, replicas int, nodes []Node) (*Ring, error) {
 
 func checkPartitionsAndReplicas(partitions, replicas int) error {
 	if partitions < 1 || partitions > MaxPartitions || bits.OnesCount(uint(partitions)) != 1 {
-		return fmt.Errorf("ring: %d partitions, use a power of two up to %d", partitions, MaxPartitions)
+		return fmt.Errorf("ring: %d partitions; use a power of two up to %d", partitions, MaxPartitions)
 	}
 	if replicas < 1 || replicas > MaxReplicas {
-		return fmt.Errorf("ring: %d replicas, use 1 to %d", replicas, MaxReplicas)
+		return fmt.Errorf("ring: %d replicas; use 1 to %d", replicas, MaxReplicas)
 	}
 	return nil
 }
@@ -286,22 +286,22 @@ func sortNodes(nodes []Node) ([]Node, error) {
 // checkNodes validates nodes sorted by id.
 func checkNodes(nodes []Node) error {
 	if len(nodes) > MaxNodes {
-		return fmt.Errorf("ring: %d nodes, at most %d are supported", len(nodes), MaxNodes)
+		return fmt.Errorf("ring: %d nodes; at most %d are supported", len(nodes), MaxNodes)
 	}
 	for i, n := range nodes {
 		switch {
 		case n.ID == "":
-			return fmt.Errorf("ring: a node has no id, give each node one")
+			return fmt.Errorf("ring: a node has no id; give each node one")
 		case max(len(n.ID), len(n.Zone), len(n.DataCenter)) > MaxNameBytes:
-			return fmt.Errorf("ring: node %.32q has a name longer than %d bytes, shorten it", n.ID, MaxNameBytes)
+			return fmt.Errorf("ring: node %.32q has a name longer than %d bytes; shorten it", n.ID, MaxNameBytes)
 		case math.IsNaN(n.Weight) || (n.Weight != 0 && (n.Weight < MinWeight || n.Weight > MaxWeight)):
-			return fmt.Errorf("ring: node %q has weight %v, use 0 or a value from %v to %v", n.ID, n.Weight, MinWeight, float64(MaxWeight))
+			return fmt.Errorf("ring: node %q has weight %v; use 0 or a value from %v to %v", n.ID, n.Weight, MinWeight, float64(MaxWeight))
 		case i > 0 && nodes[i-1].ID >= n.ID:
-			return fmt.Errorf("ring: node id %q is used twice, ids must be unique", n.ID)
+			return fmt.Errorf("ring: node id %q is used twice; ids must be unique", n.ID)
 		}
 	}
 	if countOwners(nodes, 1) == 0 {
-		return fmt.Errorf("ring: no node has a weight above 0, at least one must hold data")
+		return fmt.Errorf("ring: no node has a weight above 0; at least one must hold data")
 	}
 	return nil
 }

@@ -171,7 +171,7 @@ func TestOwnVariablesCauseNoWarning(t *testing.T) {
 	in.expect("/metrics", metricsToken, http.StatusOK)
 	in.stop()
 	require.NoError(t, in.wait())
-	require.Contains(t, logged.String(), "KVSTORE_DRIAN is no setting")
+	require.Contains(t, logged.String(), "KVSTORE_DRIAN is not a setting")
 	require.Equal(t, 1, strings.Count(logged.String(), "KVSTORE_"), logged.String())
 }
 

@@ -135,7 +135,7 @@ func (e *streamEndpoint) acceptLoop() {
 }
 
 var (
-	errTooManyHandshakes = errors.New("transport: too many connections wait for their handshake")
+	errTooManyHandshakes = errors.New("transport: too many connections are waiting for their handshake")
 	errTooManyConns      = errors.New("transport: too many connections")
 )
 

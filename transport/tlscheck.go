@@ -12,22 +12,22 @@ import (
 // of their certificates.
 func CheckTLS(c *tls.Config, hasClusterKey bool) error {
 	if c.MaxVersion != 0 && c.MaxVersion < tls.VersionTLS13 {
-		return errors.New("MaxVersion is below TLS 1.3, which nodes speak with each other; leave it out")
+		return errors.New("MaxVersion is below TLS 1.3, which nodes use with each other; leave it out")
 	}
 	for i := range c.Certificates {
 		switch cert := &c.Certificates[i]; {
 		case leafCertificate(cert) == nil:
-			return fmt.Errorf("certificate %d of Certificates is empty or damaged; look at the error of tls.LoadX509KeyPair", i)
+			return fmt.Errorf("certificate %d of Certificates is empty or damaged; check the error from tls.LoadX509KeyPair", i)
 		case cert.PrivateKey == nil:
 			return fmt.Errorf("certificate %d of Certificates has no PrivateKey; load it with tls.LoadX509KeyPair", i)
 		}
 	}
 	if len(c.Certificates) == 0 && c.GetCertificate == nil && c.GetConfigForClient == nil {
 		if c.GetClientCertificate != nil {
-			return errors.New("GetClientCertificate gives a certificate to dial with, and there is none for accepted connections; " +
+			return errors.New("GetClientCertificate returns a certificate for dialing, but there is none for accepted connections; " +
 				"add GetCertificate, which serves both directions")
 		}
-		return errors.New("there is no certificate, and the others demand one; " +
+		return errors.New("there is no certificate, and the other nodes require one; " +
 			"add Certificates: []tls.Certificate{cert}, or GetCertificate if it is renewed")
 	}
 	for _, pool := range []struct {
@@ -35,7 +35,7 @@ func CheckTLS(c *tls.Config, hasClusterKey bool) error {
 		*x509.CertPool
 	}{{"RootCAs", c.RootCAs}, {"ClientCAs", c.ClientCAs}} {
 		if pool.CertPool != nil && pool.Equal(x509.NewCertPool()) {
-			return fmt.Errorf("%s is empty, so that nobody could connect; look at the result of AppendCertsFromPEM", pool.name)
+			return fmt.Errorf("%s is empty, so nobody could connect; check the result of AppendCertsFromPEM", pool.name)
 		}
 	}
 	if hasVerifyCallback(c) || hasClusterKey {
@@ -46,7 +46,7 @@ func CheckTLS(c *tls.Config, hasClusterKey bool) error {
 	case c.InsecureSkipVerify:
 		return errors.New("InsecureSkipVerify lets this node talk to anybody; leave it out, or add VerifyPeerCertificate" + whom)
 	case c.RootCAs == nil && c.ClientCAs == nil && c.GetConfigForClient == nil:
-		return errors.New("there is no authority of your own, so anybody with a certificate of a public one could join; " +
+		return errors.New("there is no private CA, so anybody with a certificate from a public one could join; " +
 			"add RootCAs: pool, with the authority that signs the certificates of the nodes," + whom)
 	}
 	return nil

@@ -278,7 +278,7 @@ func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
 			m.markCaughtUp(e.AsOf)
 		}
 	}
-	return errors.New("typed: the watch has ended without an error")
+	return errors.New("typed: the watch ended without an error")
 }
 
 // markCaughtUp records that the mirror reflects all writes up to asOf. It does nothing if the machine may have been
@@ -305,7 +305,7 @@ func (m *Mirror[T]) warnOfFailure(err error) {
 	m.hasWarned = true
 	if errors.Is(err, kvstore.ErrWrongType) {
 		// The panic's text may quote a value.
-		err = errors.New("the merge function panicked; Mirror.Err tells more")
+		err = errors.New("the merge function panicked; Mirror.Err has the details")
 	}
 	slog.Warn("typed: a mirror has failed, and keeps its last values", "group", string(m.group), "err", err)
 }
@@ -324,7 +324,7 @@ func (m *Mirror[T]) warnOfBadValue(e *Event[T]) {
 	if e.Conflicted() {
 		trouble = "cannot choose among concurrent values"
 	}
-	slog.Warn("typed: a mirror "+trouble+", and keeps the last good one if it has any; Mirror.Err tells more",
+	slog.Warn("typed: a mirror "+trouble+", and keeps the last good one if it has any; Mirror.Err has the details",
 		"key", kvstore.QuoteKey(e.Key), "type", reflect.TypeFor[T]().String())
 }
 

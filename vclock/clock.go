@@ -26,7 +26,7 @@ type FutureError struct {
 }
 
 func (e *FutureError) Error() string {
-	return fmt.Sprintf("vclock: stamp of %s is %s ahead of the local clock %s, allowed are %s: check the clocks of both nodes",
+	return fmt.Sprintf("vclock: stamp of %s is %s ahead of the local clock %s, the limit is %s: check the clocks of both nodes",
 		e.Stamp.UTC().Format(time.RFC3339Nano), e.Stamp.Sub(e.Now), e.Now.UTC().Format(time.RFC3339Nano), e.MaxOffset)
 }
 

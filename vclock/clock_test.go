@@ -116,7 +116,7 @@ func TestFutureStampsAreRefused(t *testing.T) {
 		require.Equal(t, NewStamp(noon), c.Now(), "nothing is adopted")
 	}
 	require.EqualError(t, c.Observe(NewStamp(noon.Add(time.Second))),
-		"vclock: stamp of 2026-03-01T12:00:01Z is 1s ahead of the local clock 2026-03-01T12:00:00Z, allowed are 500ms: check the clocks of both nodes")
+		"vclock: stamp of 2026-03-01T12:00:01Z is 1s ahead of the local clock 2026-03-01T12:00:00Z, the limit is 500ms: check the clocks of both nodes")
 
 	require.NoError(t, c.Observe(edge))
 	got, err := c.Next(0)

@@ -140,7 +140,7 @@ function draw() {
   picture.setAttribute("aria-label", `${count(layout.partitions)} partitions on ${plural(members.length, "member")}. ${listed(troubled)}`);
   show(find("#ring figcaption"), layout.runs.length === 0 ? "This node has not joined a cluster yet."
     : copies === 1 ? "A key's hash picks its partition. Each partition has one owner."
-    : "A key's hash picks its partition. Partitions are sorted here by their owners: the first owner is outside, and the others are further in.");
+    : "A key's hash picks its partition. Partitions are sorted here by their owners: the first owner is outermost, and the others are further in.");
 }
 
 /**

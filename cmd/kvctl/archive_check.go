@@ -39,7 +39,7 @@ func checkArchive(ctx context.Context, out *output, access *archiveFlags, url st
 	result := jsonObject{"restorable_from": found.RestorableFrom, "restorable_until": found.RestorableUntil,
 		"gaps": gaps, "clusters": nonNilSlice(found.Clusters), "objects": found.Objects, "bytes": found.Bytes}
 	damaged := errors.Is(err, kvstore.ErrCorrupt)
-	advice := "if the cluster still runs, move any damaged objects away, and the nodes upload their data again"
+	advice := "if the cluster is still running, move any damaged objects away, and the nodes will upload their data again"
 	if cluster != nil && (err == nil || damaged) {
 		// Compare even if the archive has a corrupt object. Such an object stays until it is pruned, but the latest
 		// state may still be restorable.
@@ -76,7 +76,7 @@ func compareArchive(ctx context.Context, out *output, opened *backup.Archive, cl
 	}}
 	if isTerminal(out.stderr) {
 		o.Progress = func(sofar backup.Comparison, share float64) {
-			out.printProgress("%d keys compared so far, %.0f %% of all", sofar.Keys, 100*share)
+			out.printProgress("%d keys compared so far, %.0f %% of the total", sofar.Keys, 100*share)
 		}
 	}
 	return opened.Compare(ctx, cluster.Client, o)

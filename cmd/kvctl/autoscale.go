@@ -57,7 +57,7 @@ func (s *server) runAutoscaler(ctx context.Context) {
 	policy := *s.config.scaling
 	policy.Logger = s.config.node.Logger
 	if err := autoscale.Run(ctx, s.db, policy, nil); err != nil {
-		policy.Logger.Error("--autoscale has ended", "err", err)
-		s.config.statusWarnings.Add(fmt.Sprintf("--autoscale has ended, until this node is restarted: %v", err))
+		policy.Logger.Error("--autoscale has stopped", "err", err)
+		s.config.statusWarnings.Add(fmt.Sprintf("--autoscale has stopped until this node is restarted: %v", err))
 	}
 }

@@ -23,14 +23,14 @@ func benchCommand(out *output) *cobra.Command {
 		Use: "bench", Args: argCountBetween(0, 0), Short: "Benchmark puts, then gets",
 		Long: `Benchmark puts, then gets. Each caller waits for one answer before its next call.
 
-The keys are new ones under kvctl-bench/. They are deleted at the end, and expire
-by themselves if that fails.`,
+It writes new keys under kvctl-bench/. They are deleted at the end, and expire
+automatically if that fails.`,
 		Example: "  kvctl bench --duration 200ms --callers 8 --keys 100",
 	}
 	b := bench{prefix: "kvctl-bench/" + rand.Text()[:8] + "/", valueBytes: 100}
 	level := addLevelFlag(cmd)
 	f := cmd.Flags()
-	addDurationFlag(f, &b.duration, "duration", 5*time.Second, "the time for each kind of call")
+	addDurationFlag(f, &b.duration, "duration", 5*time.Second, "how long to run each kind of call")
 	f.IntVar(&b.callers, "callers", 64, "the number of concurrent calls")
 	f.Int64Var(&b.keys, "keys", 100_000, "the maximum number of keys to write")
 	f.Var(sizeFlag(&b.valueBytes), "value-bytes", "the size of a value (default 100)")

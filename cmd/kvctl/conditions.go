@@ -16,7 +16,7 @@ func addIfVersionFlag(cmd *cobra.Command) *kvstore.WriteOption {
 	cmd.Flags().Var(newFlagWithParser(option, "version", func(s string) (kvstore.WriteOption, error) {
 		var v kvstore.Version
 		if s == "" || v.UnmarshalText([]byte(s)) != nil {
-			return nil, errors.New("use the version that 'get -o json' or 'put -o json' has printed")
+			return nil, errors.New("use the version that 'get -o json' or 'put -o json' printed")
 		}
 		return kvstore.IfUnchanged(v), nil
 	}), "if-version", "only if the key still has this version, from 'get -o json'; otherwise exit with 6")
@@ -49,7 +49,7 @@ func touchCommand(out *output) *cobra.Command {
 		Use: "touch KEY --ttl DURATION", Args: argCountBetween(1, 1), Short: "Set a new TTL on an existing key",
 		Example: "  kvctl touch session/7 --ttl 30m",
 	}
-	ttl := addTTLFlag(cmd, "let the value expire this long from now")
+	ttl := addTTLFlag(cmd, "expire the value this long from now")
 	group := addGroupFlag(cmd)
 	return withCluster(cmd, out, func(ctx context.Context, r *remote, args []string) error {
 		if *ttl == 0 {

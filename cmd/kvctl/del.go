@@ -46,8 +46,8 @@ atomic, and is safe to repeat.`,
 	selected.searchAllGroups = true
 	selected.groupNeedsAll = true
 	f := cmd.Flags()
-	all := f.Bool("all", false, "with --group: all keys of the group")
-	dryRun := f.Bool("dry-run", false, "only list the keys of the prefix or group")
+	all := f.Bool("all", false, "with --group: delete all keys in the group")
+	dryRun := f.Bool("dry-run", false, "only list the keys that would be deleted")
 	yes := f.BoolP("yes", "y", false, "do not ask for confirmation")
 	cmd.Args = func(cmd *cobra.Command, keys []string) error {
 		bulk := *all || f.Changed("prefix") || selected.groupPrefix.given
@@ -55,7 +55,7 @@ atomic, and is safe to repeat.`,
 		case !bulk && len(keys) == 0:
 			return errors.New("wrong number of arguments; use kvctl del KEY..., --prefix, --group with --all, or --group-prefix")
 		case (*replaces != nil || *ifVersion != nil) && len(keys) != 1:
-			return errors.New("a version belongs to one key; give only that with --replaces or --if-version")
+			return errors.New("a version belongs to one key; give only one key with --replaces or --if-version")
 		case len(keys) > 0 && (bulk || *dryRun):
 			return errors.New("--prefix, --group-prefix, --all and --dry-run cannot be combined with keys")
 		case *all && !selected.selectsKeyGroups():

@@ -101,7 +101,7 @@ func (f *lockFinder) read(ctx context.Context, keys []string) []kvstore.Item {
 
 func (f *lockFinder) warn(out *output) {
 	if f.locks.Count > 0 {
-		out.notef("warning: this includes %s of held locks, such as %s; a deleted lock can be taken while its holder still works",
+		out.notef("warning: this includes %s of held locks, such as %s; a deleted lock can be acquired while its holder is still running",
 			countOf(f.locks.Count, "key"), strings.Join(quoteExampleKeys(f.locks.Examples), ", "))
 	}
 	if f.unchecked > 0 {

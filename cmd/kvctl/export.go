@@ -40,9 +40,9 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 	level := addLevelFlag(cmd)
 	selected := addSelectionFlags(cmd)
 	cmd.Flags().Var(newFlagWithParser(&format, "jsonl|csv|tsv", records.ParseFormat), "format",
-		"the file format (default by its name, else jsonl)")
+		"the file format (default from the file name, or jsonl)")
 	dryRun := cmd.Flags().Bool("dry-run", false, "write nothing to Redis, and report what would be refused")
-	allowEvictions := cmd.Flags().Bool("allow-evictions", false, "go on if Redis evicts keys, which may include exported ones")
+	allowEvictions := cmd.Flags().Bool("allow-evictions", false, "continue if Redis evicts keys, which may include exported ones")
 	verify := addVerifyFlags(cmd, exportAllowances)
 	keysFrom := addKeysFromFlag(cmd)
 	redis := addRedisFlags(cmd)
@@ -176,7 +176,7 @@ func (e *exporter) write(file io.Writer) (failed error) {
 		e.out.printProgress("%d exported so far", e.keys)
 	}
 	if withSiblings > 0 {
-		e.out.notef("%d keys have concurrent values; each is a record, the newest last", withSiblings)
+		e.out.notef("%d keys have concurrent values; each value is a record, with the newest last", withSiblings)
 	}
 	if failed != nil {
 		w.Abort()

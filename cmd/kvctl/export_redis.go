@@ -117,7 +117,7 @@ func (e *redisExporter) checkEvictions(ctx context.Context) error {
 		return nil
 	}
 	if err := e.target.CheckEvictions(ctx); err != nil {
-		return fmt.Errorf("%w; --allow-evictions accepts that Redis may drop keys", err)
+		return fmt.Errorf("%w; --allow-evictions continues even though Redis may drop keys", err)
 	}
 	return nil
 }

@@ -56,7 +56,7 @@ func listFlag(to *[]string) pflag.Value {
 func fileNameFlag(to *string) pflag.Value {
 	return newFlagWithParser(to, "file", func(name string) (string, error) {
 		if name == "" {
-			return "", errors.New("give the name of a file")
+			return "", errors.New("give a file name")
 		}
 		return name, nil
 	})

@@ -48,7 +48,7 @@ func TestFaultyGrantsNameTheirLine(t *testing.T) {
 		"- name: b\n":                               "line 7: the grant has neither",
 		"- name: b\n  tokens: hush-2\n":             "line 8: tokens: give a list",
 		"- name: b\n  tokens: [\"hush-2\n":          "line 8: the syntax is wrong",
-		"    - cart/*\n":                            "line 7: write: a prefix is no pattern",
+		"    - cart/*\n":                            "line 7: write: a prefix is not a pattern",
 		"- name: b\n  tokens:\n  - x\n  - hush-1\n": `line 10: tokens: the grant "shop" has this token too`,
 		"- name: b\n  tokens: [hush-admin]\n":       "line 8: tokens: this is also the node's",
 		"- tokens: []\n":                            "line 7: name: give a name",

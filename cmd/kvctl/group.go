@@ -21,7 +21,7 @@ type groupFlag struct {
 }
 
 func addGroupFlag(cmd *cobra.Command) *groupFlag {
-	return addNamedGroupFlag(cmd, "group", "keys are names in this `group`")
+	return addNamedGroupFlag(cmd, "group", "treat keys as names in this `group`")
 }
 
 func addNamedGroupFlag(cmd *cobra.Command, name, usage string) *groupFlag {

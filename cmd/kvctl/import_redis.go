@@ -33,7 +33,7 @@ type redisSource struct {
 func addRedisSourceFlags(cmd *cobra.Command) *redisSource {
 	s := new(redisSource)
 	f := cmd.Flags()
-	f.StringVar(&s.Prefix, "prefix", "", "only the Redis keys that begin with this")
+	f.StringVar(&s.Prefix, "prefix", "", "copy only the Redis keys with this prefix")
 	f.Var(sizeFlag(&s.Limits.KeyBytes), "max-key-bytes", "refuse longer Redis keys (default the nodes' limit; 4KiB in a dry run)")
 	f.Var(sizeFlag(&s.Limits.ValueBytes), "max-value-bytes", "refuse larger Redis values (default the nodes' limit; 1MiB in a dry run)")
 	f.BoolVar(&s.DropFieldExpiry, "drop-field-expiry", false, "accept hashes with expiring fields, which then last as long as their hash")
@@ -90,7 +90,7 @@ func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, 
 		})
 	}
 	if im.dryRun && source.Identify(ctx).IsKVStore {
-		im.out.notef("not checked: whether the server in the URL, which is kvstore, belongs to the cluster that you import into")
+		im.out.notef("not checked: whether the server in the URL, which is kvstore, belongs to the cluster that you are importing into")
 	}
 	if im.dryRun {
 		im.out.notef("a dry run contacts no node; it assumes --max-key-bytes %d and --max-value-bytes %d", limits.KeyBytes, limits.ValueBytes)

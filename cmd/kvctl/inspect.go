@@ -41,7 +41,7 @@ its type and its meaning. Durations are in nanoseconds.`,
 		case s.NoQuorum > 0 && s.Advice != "":
 			return exitf(exitRetry, "the quorum is lost; the advice in the status of %q says what to do", s.NodeID)
 		case !s.Ready:
-			return fmt.Errorf("%w: the log of %q says what it waits for", kvstore.ErrNotReady, s.NodeID)
+			return fmt.Errorf("%w: the log of %q says what it is waiting for", kvstore.ErrNotReady, s.NodeID)
 		case s.NoQuorum > 0:
 			return exitf(exitRetry, "the quorum is lost; "+
 				"start the members that do not answer, wait for those that lack data, or check the disks")

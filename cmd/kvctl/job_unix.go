@@ -54,7 +54,7 @@ func (j *job) start(out *output) error {
 	var err error
 	j.watchdog, err = startWatchdog()
 	if err != nil {
-		out.notef("the command will go on without its lock if kvctl is killed, since its watchdog did not start: %v", err)
+		out.notef("the command will keep running without its lock if kvctl is killed, since its watchdog did not start: %v", err)
 	}
 	if err := j.Start(); err != nil {
 		return err

@@ -40,7 +40,7 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 	}
 	ttl := 30 * time.Second
 	f := cmd.Flags()
-	f.Var(newFlagWithParser(&ttl, "duration", records.ParseTTL), "ttl", "how long the lock stays taken after its holder has died (default 30s)")
+	f.Var(newFlagWithParser(&ttl, "duration", records.ParseTTL), "ttl", "how long the lock stays held after its holder dies (default 30s)")
 	noWait := f.Bool("no-wait", false, "exit at once if the lock is held")
 	heldCode := f.Uint8("held-exit-code", exitConflict, "the exit `code` if --no-wait finds the lock held")
 	group := addGroupFlag(cmd)

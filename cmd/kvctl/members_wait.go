@@ -35,7 +35,7 @@ was waiting for, and exits with 4.`,
 	id := addNodeFlag(cmd)
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		if *ready == *safe {
-			return usagef("say what to wait for: either --ready or --safe-to-stop")
+			return usagef("specify what to wait for: either --ready or --safe-to-stop")
 		}
 		return nil
 	}
@@ -130,7 +130,7 @@ func (r *remote) checkReady(ctx context.Context, id string) (string, error) {
 	case !s.Ready && s.Advice != "":
 		return "", exitf(exitRetry, "%s: %s", s.NodeID, s.Advice)
 	case !s.Ready:
-		return "", fmt.Errorf("%w: the log of %q says what it waits for", kvstore.ErrNotReady, s.NodeID)
+		return "", fmt.Errorf("%w: the log of %q says what it is waiting for", kvstore.ErrNotReady, s.NodeID)
 	}
 	return s.NodeID, nil
 }

@@ -38,7 +38,7 @@ type jsonObject = map[string]any
 
 func parseOutputFormat(s string) (isJSON bool, err error) {
 	if s != "table" && s != "json" {
-		return false, errors.New("use table or json; a file is named as an argument")
+		return false, errors.New("use table or json; give a file name as an argument")
 	}
 	return s == "json", nil
 }

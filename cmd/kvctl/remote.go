@@ -53,9 +53,9 @@ func withClusterConnectionFlags(
 	f.Var(listFlag(&r.addrs), "addr",
 		"the --listen or --http address of one or more nodes (default $KVSTORE_ADDR or "+defaultListenAddr+")")
 	addDurationFlag(f, &r.options.Timeout, "timeout", 10*time.Second, "the timeout for connecting, and for each request")
-	addSecretFlags(f, &r.options.Token, "token", "the `secret` of clients (default $KVSTORE_TOKEN)")
+	addSecretFlags(f, &r.options.Token, "token", "the client `secret` (default $KVSTORE_TOKEN)")
 	addSecretFlags(f, &adminToken, "admin-token",
-		"the `secret` of administrators, which this command sends in place of --token; HTTP and Redis clients need --token")
+		"the admin `secret`, which this command sends instead of --token; HTTP and Redis clients need --token")
 	files.addFlags(f)
 	cmd.Flags().SortFlags = false
 	f.SortFlags = false
@@ -133,7 +133,7 @@ func (r *remote) connect(ctx context.Context) error {
 func (r *remote) normalizeAddresses() error {
 	for i, addr := range r.addrs {
 		if strings.Contains(addr, "@") {
-			return usagef("--addr takes no credentials; use --token")
+			return usagef("--addr does not accept credentials; use --token")
 		}
 		switch scheme, rest, _ := strings.Cut(addr, "://"); scheme {
 		case "dns", "srv":
@@ -213,7 +213,7 @@ func certificateError(addr string, err error) error {
 		return exitf(exitRetry, "%s: %v; renew the node's certificate, or correct this machine's clock", addr, err)
 	}
 	return exitf(exitDenied, "%s: %v; "+
-		"give the nodes' CA as --tls-ca, and as --addr a name that their certificates are for", addr, err)
+		"give the nodes' CA as --tls-ca, and as --addr a name that matches their certificates", addr, err)
 }
 
 // speaksTLS reports whether addr presents a TLS certificate, regardless of who signed it.
@@ -252,7 +252,7 @@ func (p portProbeResult) mayBeReachable() bool { return !isLoopback(p.Listen) ||
 // from another machine or through a tunnel such an address may lead to a different cluster.
 func (r *remote) dialDiscoveredNodes(ctx context.Context, ports []portProbeResult) (err error) {
 	p := ports[0]
-	elsewhere := usagef("the node behind %s listens at %s, which does not lead to it from here; "+
+	elsewhere := usagef("the node behind %s listens at %s, which does not lead to that node from here; "+
 		"give an --addr that reaches its --listen port", p.addr, p.Listen)
 	if !p.mayBeReachable() {
 		return elsewhere
@@ -279,7 +279,7 @@ func redisPortError(addr string) error {
 // targetNode returns the node with the given ID or, if id is empty, the node at the only --addr.
 func (r *remote) targetNode(id string) (client.Node, error) {
 	if id == "" && (len(r.addrs) > 1 || !isAddress(r.addrs[0])) {
-		return client.Node{}, usagef("--addr stands for several nodes; name one with --node")
+		return client.Node{}, usagef("--addr refers to several nodes; name one with --node")
 	}
 	return r.Node(id), nil
 }

@@ -251,7 +251,7 @@ func printUsageSummary(out *output, u *report.Usage, listedLargest bool) {
 			usage.FormatBytes(u.Total.Bytes), u.Total.Keys)
 	}
 	if !listedLargest && u.Other.Keys > 0 {
-		text += fmt.Sprintf("\nthere are too many prefixes to track: %s in %d keys are in no row, and small rows may be too low",
+		text += fmt.Sprintf("\nthere are too many prefixes to track: %s in %d keys are not in any row, and small rows may be too low",
 			usage.FormatBytes(u.Other.Bytes), u.Other.Keys)
 	}
 	if out.json {

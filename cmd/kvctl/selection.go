@@ -39,9 +39,9 @@ type selection struct {
 
 func addSelectionFlags(cmd *cobra.Command) *selection {
 	s := new(selection)
-	cmd.Flags().StringVar(&s.prefix, "prefix", "", "the keys that begin with this `text`; with --group, the names that do")
+	cmd.Flags().StringVar(&s.prefix, "prefix", "", "select keys that begin with this `text`; with --group, names in the group")
 	s.group = addGroupFlag(cmd)
-	s.groupPrefix = addNamedGroupFlag(cmd, "group-prefix", "the keys of all groups whose names begin with this `text`")
+	s.groupPrefix = addNamedGroupFlag(cmd, "group-prefix", "select the keys of all groups whose names begin with this `text`")
 	return s
 }
 

@@ -60,7 +60,7 @@ func (c *config) loadTLS() (err error) {
 	}
 	if c.currentTLS != nil {
 		if c.tls.cert == "" {
-			return usagef("a node with --tls-ca needs a certificate of its own; give --tls-cert and --tls-key")
+			return usagef("a node with --tls-ca needs its own certificate; give --tls-cert and --tls-key")
 		}
 		o.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.currentTLS(), nil }}
 	}

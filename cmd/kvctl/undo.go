@@ -26,8 +26,8 @@ func undoCommand(out *output) *cobra.Command {
 		Short: "Revert writes to a prefix or group, using the archive",
 		Long: `Revert writes to a prefix or group, using the archive.
 
-Keys that were written between the two times get their earlier value again, or
-are deleted, while the cluster serves. That includes counters, sets and maps.
+Keys that were written between the two times get their earlier value back, or
+are deleted, while the cluster is online. That includes counters, sets and maps.
 Keys that have changed since are listed and skipped, and the exit code is then 11,
 except in a dry run. The users' own writes in the period are reverted too,
 including logouts and deletion requests.
@@ -47,7 +47,7 @@ absolute times. That command is safe to repeat.`,
 		"when the bad writes began, such as 2026-01-02T09:00:00Z, or with --dry-run how long ago")
 	f.Var(newFlagWithParser(&until, "time", parsePeriodBound), "until", "when they ended; with --dry-run, 0s is now")
 	selected := addSelectionFlags(cmd)
-	renewed := f.Bool("include-renewed", false, "also delete keys that only got a later expiry, if the earlier one has passed")
+	renewed := f.Bool("include-renewed", false, "also delete keys that were only renewed, if their earlier expiry has passed")
 	dry := f.Bool("dry-run", false, "only list what it would do")
 	access.addFlags(f)
 	return withClusterConnectionFlags(cmd, out, func(ctx context.Context, r *remote, _ []string) (err error) {
@@ -55,7 +55,7 @@ absolute times. That command is safe to repeat.`,
 		case err != nil:
 			return err
 		case selected.prefix == "" && selected.groupPrefix.Group == "" && !selected.group.given:
-			return usagef("name the keys with --prefix, --group or --group-prefix, so that locks and other data stay as they are")
+			return usagef("name the keys with --prefix, --group or --group-prefix, so that locks and other data are not affected")
 		case since.at.IsZero() || until.at.IsZero():
 			return usagef("give both --since and --until, each as a time or, with --dry-run, as how long ago; 0s is now")
 		case !*dry && (since.isRelative || until.isRelative):

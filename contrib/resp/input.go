@@ -38,7 +38,7 @@ func (e protocolError) Error() string { return "ERR Protocol error: " + string(e
 const errSkipping protocolError = "in a command that is skipped"
 
 func (l *commandLimits) exceededError() error {
-	return protocolError(fmt.Sprintf("a command has at most %d arguments and %d bytes%s", l.args, l.bytes, l.errorSuffix))
+	return protocolError(fmt.Sprintf("a command can have at most %d arguments and %d bytes%s", l.args, l.bytes, l.errorSuffix))
 }
 
 // An inputBuffer splits a client's input into commands. It validates each length header as it arrives, and splits
@@ -211,7 +211,7 @@ func (in *inputBuffer) scanInlineCommand(l *commandLimits) (whole bool, err erro
 		in.checked++
 	}
 	if maxBytes := min(l.bytes, maxInlineBytes); in.checked > maxBytes {
-		return false, protocolError(fmt.Sprintf("an inline command has at most %d bytes%s", maxBytes, l.errorSuffix))
+		return false, protocolError(fmt.Sprintf("an inline command can have at most %d bytes%s", maxBytes, l.errorSuffix))
 	}
 	return whole, nil
 }

@@ -101,7 +101,7 @@ func (r *request) queueInTransaction() error {
 		size += len(arg) + entryBytes
 	}
 	if r.tx.bytes+size > clientLimits.bytes {
-		return errorf("a transaction has at most %d bytes", clientLimits.bytes)
+		return errorf("a transaction can have at most %d bytes", clientLimits.bytes)
 	}
 	reserve := func() bool { return r.server.budget.tryReserve(&r.share, r.memoryUsage()+size) }
 	if !r.waitForMemory(time.Now().Add(r.server.timeout), reserve) {

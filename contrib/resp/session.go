@@ -73,7 +73,7 @@ func hello(r *request) (err error) {
 
 func (s *session) setName(name []byte) error {
 	if len(name) > maxNameBytes || !isPrintableWord(string(name)) {
-		return errorf("a client's name has at most %d bytes, and no spaces, newlines or special characters", maxNameBytes)
+		return errorf("a client name can have at most %d bytes, and no spaces, newlines or special characters", maxNameBytes)
 	}
 	s.name = append([]byte(nil), name...)
 	return nil
@@ -112,7 +112,7 @@ func ping(r *request) error {
 
 func selectDB(r *request) error {
 	if r.upperArg(1) != "0" {
-		return errorf("DB index is out of range: there is only database 0; keep keys apart by a prefix")
+		return errorf("DB index is out of range: there is only database 0; use a prefix to separate keys")
 	}
 	return r.answer(statusOK)
 }

@@ -174,7 +174,7 @@ func (r *request) parseSetArgs() (a setCommandArgs, err error) {
 // rejectCRDTEncoding rejects a string that is also a valid CRDT encoding, because it would not be read back as written.
 func rejectCRDTEncoding(data []byte) error {
 	if v := valueOf(kvstore.Item{Value: data}); v.state.Kind() != 0 {
-		return errorf("the value is kvstore's encoding of a %v, and would be read as one; put a byte in front of it", v.state.Kind())
+		return errorf("the value is kvstore's encoding of a %v, and would be read as one; prefix it with any byte", v.state.Kind())
 	}
 	return nil
 }

@@ -17,7 +17,7 @@ import (
 // answers for success. No header identifies S3 at every provider. An answer that a web server could have sent too is
 // therefore confirmed with a second request, whose answer depends on the contents of the bucket.
 
-var errNotFromS3 = errors.New("the answer does not come from S3; check the endpoint, and any proxy in front of it")
+var errNotFromS3 = errors.New("the response does not come from S3; check the endpoint, and any proxy in front of it")
 
 // An answer holds the parts of an HTTP response that minio-go does not return. It stays empty if the caller supplied
 // the client through New.

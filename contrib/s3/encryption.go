@@ -21,11 +21,11 @@ func parseEncryption(query url.Values) (encrypt.ServerSide, error) {
 	case e == encryption{}:
 		return nil, nil
 	case e.algorithm != "" && e.algorithm != "AES256" && !isKMS:
-		return nil, invalidf("the parameter sse of the bucket is %q; use AES256, aws:kms or aws:kms:dsse", e.algorithm)
+		return nil, invalidf("the bucket's sse parameter is %q; use AES256, aws:kms or aws:kms:dsse", e.algorithm)
 	case e.keyID != "" && !isKMS:
-		return nil, invalidf("the parameter sse_kms_key_id of the bucket needs sse=aws:kms or sse=aws:kms:dsse")
+		return nil, invalidf("the bucket's sse_kms_key_id parameter needs sse=aws:kms or sse=aws:kms:dsse")
 	case strings.ContainsFunc(e.keyID, func(r rune) bool { return r <= ' ' || r > '~' }):
-		return nil, invalidf("the parameter sse_kms_key_id of the bucket is %q; use the key's ID, alias or ARN, without spaces", e.keyID)
+		return nil, invalidf("the bucket's sse_kms_key_id parameter is %q; use the key's ID, alias or ARN, without spaces", e.keyID)
 	}
 	return e, nil
 }

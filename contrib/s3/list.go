@@ -105,7 +105,7 @@ func (b *Bucket) listPage(ctx context.Context, prefix, startAfter, token string)
 		err = request(named)
 	}
 	if err == nil && page.Name == "" && len(page.Contents) == 0 {
-		err = errors.New("the answer is no list of this bucket; check the endpoint, and any proxy in front of it")
+		err = errors.New("the response is not a listing of this bucket; check the endpoint, and any proxy in front of it")
 	}
 	return page, err
 }

@@ -39,12 +39,12 @@ func credentialProcessCommand(profile config.SharedConfig) string {
 func (p *credentialProcess) Retrieve(ctx context.Context) (aws.Credentials, error) {
 	output, err := p.run(ctx)
 	if err != nil {
-		return aws.Credentials{}, fmt.Errorf("the credential_process of the profile has failed: %w", withoutProgramName(err))
+		return aws.Credentials{}, fmt.Errorf("the profile's credential_process failed: %w", withoutProgramName(err))
 	}
 	var printed processcreds.CredentialProcessResponse
 	err = json.Unmarshal(output, &printed)
 	if err != nil || printed.AccessKeyID == "" || printed.SecretAccessKey == "" {
-		return aws.Credentials{}, errors.New("the credential_process of the profile has not printed credentials; run it by hand to see why")
+		return aws.Credentials{}, errors.New("the profile's credential_process did not print credentials; run it by hand to see why")
 	}
 	return aws.Credentials{
 		AccessKeyID:     printed.AccessKeyID,

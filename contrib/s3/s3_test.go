@@ -59,7 +59,7 @@ func TestBadAnswersAreNoData(t *testing.T) {
 	_, err = b.Get(t.Context(), "whole", 5, 5)
 	require.ErrorContains(t, err, "ignores the range")
 	_, err = b.List(t.Context(), "")
-	require.ErrorContains(t, err, "no list of this bucket")
+	require.ErrorContains(t, err, "not a listing of this bucket")
 }
 
 func TestOnlyS3SaysThatAnObjectIsMissing(t *testing.T) {

@@ -50,13 +50,13 @@ func Open(address string) (*Bucket, error) {
 	}
 	query, err := url.ParseQuery(u.RawQuery)
 	if err != nil {
-		return nil, invalidf("the parameters of the bucket: %v", err)
+		return nil, invalidf("bucket parameters: %v", err)
 	}
 	for name := range query {
 		if !slices.Contains([]string{"endpoint", "region", "sse", "sse_kms_key_id"}, name) || query.Get(name) == "" {
 			// Ignoring a misspelled or empty endpoint parameter would send the data to Amazon.
-			return nil, invalidf("the parameter %q of the bucket is empty or unknown; "+
-				"there are endpoint, region, sse and sse_kms_key_id", name)
+			return nil, invalidf("the bucket parameter %q is empty or unknown; "+
+				"the parameters are endpoint, region, sse and sse_kms_key_id", name)
 		}
 	}
 	sse, err := parseEncryption(query)
@@ -82,7 +82,7 @@ func Open(address string) (*Bucket, error) {
 	}
 	transport, err := minio.DefaultTransport(endpoint.Scheme == "https")
 	if err != nil {
-		return nil, invalidf("the transport of the bucket: %v", err)
+		return nil, invalidf("bucket transport: %v", err)
 	}
 	trustCABundle(transport, settings)
 	client, err := minio.New(endpoint.Host, &minio.Options{
@@ -91,7 +91,7 @@ func Open(address string) (*Bucket, error) {
 		MaxRetries: 1,
 	})
 	if err != nil {
-		return nil, invalidf("the endpoint of the bucket: %v", err)
+		return nil, invalidf("bucket endpoint: %v", err)
 	}
 	// minio-go uses dual-stack hosts by default, but private networks may be unable to reach them.
 	client.SetS3EnableDualstack(strings.Contains(endpoint.Host, ".dualstack.") || os.Getenv("AWS_USE_DUALSTACK_ENDPOINT") == "true")
@@ -113,7 +113,7 @@ func parseEndpoint(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	if err != nil || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" ||
 		(u.Scheme != "" && u.Scheme != "http" && u.Scheme != "https") {
-		return nil, invalidf("write the endpoint of the bucket as https://HOST:PORT")
+		return nil, invalidf("write the bucket's endpoint as https://HOST:PORT")
 	}
 	scheme := "https"
 	if u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback() {

@@ -147,7 +147,7 @@ func TestFaultsKeepTheGrants(t *testing.T) {
 		"this token too":   {Name: "g", Tokens: []string{" secret"}},
 		"or cluster key":   {Name: "g", Tokens: []string{"secret of the cluster"}},
 		"give its name":    {Name: "g", Write: []string{group.Prefix("g")}},
-		"is no pattern":    {Name: "g", Read: []string{"cart/", "*"}},
+		"not a pattern":    {Name: "g", Read: []string{"cart/", "*"}},
 		"subject: use pri": {Name: "g", Subject: " "},
 	} {
 		err := j.Set([]Grant{shop, g})

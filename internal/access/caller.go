@@ -51,7 +51,7 @@ func (deniedError) Error() string { return "kvstore: access denied" }
 func (deniedError) Unwrap() error { return errs.Invalid }
 
 // ErrRevoked means that the caller's credentials no longer match any grant. It wraps ErrDenied.
-var ErrRevoked = fmt.Errorf("%w: the node's grants no longer admit this caller; connect with a token that they have", ErrDenied)
+var ErrRevoked = fmt.Errorf("%w: the node's grants no longer admit this caller; connect with a token that they include", ErrDenied)
 
 // A Caller identifies the sender of a request. It is immutable. The zero Caller has no rights.
 type Caller struct {
@@ -194,8 +194,8 @@ func (c *Caller) Check(operation string, class Class, target string) error {
 // These texts are appended to an "access denied" error to tell the caller how to get access. The audit log omits
 // them.
 const (
-	adviceAddRead     = "add the prefix to {Grant.Read|the grant's read} at every node, or use a token that has the right"
-	adviceAddWrite    = "add the prefix to {Grant.Write|the grant's write} at every node, or use a token that has the right"
+	adviceAddRead     = "add the prefix to {Grant.Read|the grant's read} at every node, or use a token with that permission"
+	adviceAddWrite    = "add the prefix to {Grant.Write|the grant's write} at every node, or use a token with that permission"
 	adviceWatchLess   = "watch a prefix or a group that it may read, or add this prefix to {Grant.Read|the grant's read} at every node"
 	adviceBecomeAdmin = "set {Options.AdminToken|--admin-token} at the nodes, " +
 		"and give it as {the client's Token|--admin-token here}, or use a grant with {Admin|admin: true}"
@@ -253,9 +253,9 @@ func (r *rights) describeMissingRight(class Class, target string) (missing, advi
 	case class == Write, class == ReadWrite && !r.write.coversKey(target):
 		return fmt.Sprintf("the grant %q may not write %s", r.name, quoteKey(target)), adviceAddWrite
 	case class == ReadWrite:
-		return mayNotRead + quoteKey(target) + ", and the answer to this write would tell what it holds", adviceAddRead
+		return mayNotRead + quoteKey(target) + ", and the answer to this write would reveal its value", adviceAddRead
 	case class != List && class != Follow:
-		return "the operation has no class, so nobody has the right to it", adviceReportBug
+		return "the operation has no class, so nobody is allowed to call it", adviceReportBug
 	}
 	name, ofGroup := group.ParsePrefix(target)
 	switch {

@@ -85,9 +85,9 @@ func newGrantIndex(grants []Grant, reservedSecrets []string) (*grantIndex, error
 		switch {
 		case fault != nil:
 		case names[g.Name]:
-			fault = &GrantError{Field: "name", Why: "an earlier grant has this name; give each its own"}
+			fault = &GrantError{Field: "name", Why: "an earlier grant has this name; give each grant a unique name"}
 		case p.bySubject[g.Subject] != nil:
-			fault = &GrantError{Field: "subject", Why: "an earlier grant has this subject; put all its rights into one"}
+			fault = &GrantError{Field: "subject", Why: "an earlier grant has this subject; put all its rights into one grant"}
 		default:
 			fault = p.addTokens(g.Tokens, r, reservedSecrets)
 		}
@@ -108,10 +108,10 @@ func newGrantIndex(grants []Grant, reservedSecrets []string) (*grantIndex, error
 func validateGrantFields(g *Grant) *GrantError {
 	if g.Name == "" || len(g.Name) > maxNameBytes || !IsPrintableLine(g.Name) {
 		return &GrantError{Field: "name",
-			Why: fmt.Sprintf("give a name of 1 to %d bytes, in printable characters and without blanks at either end", maxNameBytes)}
+			Why: fmt.Sprintf("give a name of 1 to %d bytes, in printable characters and without leading or trailing spaces", maxNameBytes)}
 	}
 	if !IsPrintableLine(g.Subject) {
-		return &GrantError{Field: "subject", Why: "use printable characters, without blanks at either end"}
+		return &GrantError{Field: "subject", Why: "use printable characters, without leading or trailing spaces"}
 	}
 	return cmp.Or(validatePrefixes("read", g.Read), validatePrefixes("write", g.Write))
 }
@@ -125,7 +125,7 @@ func validatePrefixes(field string, prefixes []string) *GrantError {
 			return &GrantError{Field: field, Item: i, Why: "a prefix must not begin with the byte 0xff; for a group give its name"}
 		case strings.Contains(prefix, "*"):
 			return &GrantError{Field: field, Item: i,
-				Why: `a prefix is no pattern, and covers all that begins with it; end it before the *, as in "cart/", or give "" for all keys`}
+				Why: `a prefix is not a pattern, and covers all keys under it; end it before the *, as in "cart/", or give "" for all keys`}
 		}
 	}
 	return nil
@@ -138,17 +138,17 @@ func (p *grantIndex) addTokens(tokens []string, r *rights, reservedSecrets []str
 		d := hashToken(token)
 		switch holder := p.byToken.find(&d); {
 		case token == "" || len(token) > maxTokenBytes || !IsPrintableLine(token):
-			fault.Why = fmt.Sprintf("a token is one line of 1 to %d bytes, in printable characters", maxTokenBytes)
+			fault.Why = fmt.Sprintf("a token must be one line of 1 to %d bytes, in printable characters", maxTokenBytes)
 		case secret.TooShortForFIPS(token):
-			fault.Why = fmt.Sprintf("under GODEBUG=fips140=only, a token has at least %d bytes", secret.MinFIPSBytes)
+			fault.Why = fmt.Sprintf("under GODEBUG=fips140=only, a token must have at least %d bytes", secret.MinFIPSBytes)
 		case holder == r:
 			continue
 		case holder != nil:
-			fault.Why = fmt.Sprintf("the grant %q has this token too; give each grant tokens of its own", holder.name)
+			fault.Why = fmt.Sprintf("the grant %q has this token too; give each grant its own tokens", holder.name)
 		case secret.Matches(token, reservedSecrets...):
 			fault.Why = "this is also the node's token, admin token or cluster key, which has more rights; use another secret"
 		case len(p.tokens) == MaxTokens:
-			fault.Why = fmt.Sprintf("all grants together have at most %d tokens", MaxTokens)
+			fault.Why = fmt.Sprintf("all grants together are limited to %d tokens", MaxTokens)
 		default:
 			p.tokens = append(p.tokens, token)
 			p.byToken.add(&d, r)

@@ -109,7 +109,7 @@ func (m *membership) recentDuplicateNodeError() *duplicateNodeError {
 
 // Error describes the conflict and how to resolve it.
 func (r *duplicateNodeError) Error() string {
-	return fmt.Sprintf("the members know a running node of this name at %s, so this directory may be a copy of its; "+
+	return fmt.Sprintf("the members know a running node of this name at %s, so this directory may be a copy of that node's; "+
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 

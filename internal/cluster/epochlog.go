@@ -59,10 +59,10 @@ func describeEpochChanges(last, next *topology.Epoch) string {
 		noteIf(now.Goal.DataCenter != was.Goal.DataCenter, "%s moves to data centre %s", id, now.Goal.DataCenter)
 		noteIf(now.Stop != 0 && now.Stop != was.Stop, "%s is shutting down", id)
 		noteIf(now.Stop == 0 && was.Stop != 0, "%s has restarted", id)
-		noteIf(now.Turn && !was.Turn, "it is the turn of %s to stop", id)
+		noteIf(now.Turn && !was.Turn, "it is %s's turn to stop", id)
 	}
 	sameMove := last.Move != nil && next.Move != nil && last.Move.Since == next.Move.Since
-	noteIf(last.Move != nil && !sameMove, "rebalancing has ended")
+	noteIf(last.Move != nil && !sameMove, "rebalancing has finished")
 	if next.Move != nil {
 		noteIf(!sameMove, "rebalancing of %d partitions begins", next.Ring.Select(next.Moving).Len())
 	}

@@ -27,7 +27,7 @@ const abandonedAfter = 2 * time.Second
 // ErrAbandoned means that all nodes that held the cluster's data have stopped, so this node must start over. The
 // caller must set the data directory aside and reopen the node. It wraps ErrReopen.
 var ErrAbandoned = fmt.Errorf("%w: the owners of the cluster that this node has met have stopped, "+
-	"and it is to come back from the archive; %w", errs.JoinRefused, ErrReopen)
+	"and it must be restored from the archive; %w", errs.JoinRefused, ErrReopen)
 
 // RestoresAutomatically reports whether empty nodes with this node's options restore the cluster from the archive
 // automatically.

@@ -111,7 +111,7 @@ func (c *clockMonitor) staleDirReason(v *View, uid uint64, r *clockReading) stri
 		return "another owner's horizon is above what this node has promised"
 	case c.cluster.store.Self.FromBackup && !r.fromBackup && !c.cluster.IsDataDirConfirmedCurrent() &&
 		partitions.Len() > 0 && v.Ring.Replicated():
-		return "it is a backup, and another owner has gone on since"
+		return "it is a backup, and another owner has moved on since"
 	}
 	return ""
 }

@@ -105,6 +105,6 @@ func (m *membership) stopServingIfStray(now time.Time) error {
 func strayNodeError(seed string) error {
 	return wording.Errorf("this node is a cluster of its own, but expects other members, and its seed %s is in a different cluster. "+
 		"Export its data first: start it without {Options.Seeds and Expect|--seeds and --expect}, and run 'kvctl export'. "+
-		"Then start it with an empty directory and its present settings, and import the data. "+
+		"Then start it with an empty directory and its current settings, and import the data. "+
 		"To keep it apart instead, leave it without those two settings", seed)
 }

@@ -65,16 +65,16 @@ func (e *QuorumFailure) Error() string {
 	case e.Key == "":
 		fmt.Fprintf(&b, "%v: scan at %v: ", e.Kind, level)
 	default:
-		fmt.Fprintf(&b, "%v: scan behind %s at %v: ", e.Kind, group.Quote(e.Key), level)
+		fmt.Fprintf(&b, "%v: scan after %s at %v: ", e.Kind, group.Quote(e.Key), level)
 	}
 	mayBeStored := e.Unknown && !e.isRead()
 	switch {
 	case e.Required == 0 && len(e.Replicas) > 0:
-		b.WriteString("handed to another member, no usable answer came")
+		b.WriteString("forwarded to another member, but got no usable answer")
 	case e.Required == 0 && mayBeStored:
-		b.WriteString("no usable answer came")
+		b.WriteString("got no usable answer")
 	case e.Required == 0:
-		b.WriteString("over before anything was sent")
+		b.WriteString("ended before anything was sent")
 	case e.Received == 0 && e.Alive < e.Required:
 		fmt.Fprintf(&b, "the call needs %d of the owners, and can reach %d", e.Required, e.Alive)
 	default:

@@ -61,7 +61,7 @@ func (c Level) MinRequiredAnswers(owners int) (int, error) {
 	}
 	switch {
 	case need == 0:
-		return 0, errs.Invalidf("unknown level %q; use One, Quorum, All, AtLeast(n) with n from 1, LocalOne, LocalQuorum, EachQuorum or Strong",
+		return 0, errs.Invalidf("unknown level %q; use One, Quorum, All, AtLeast(n) with n >= 1, LocalOne, LocalQuorum, EachQuorum or Strong",
 			c)
 	case need > owners:
 		return 0, errs.Invalidf(

@@ -120,9 +120,9 @@ func (j *localErasureJob) awaitTombstonesPurgeable(cutoffTimestamp uint64) error
 		switch {
 		case awaitHorizon > 0 && s.Place().Alone():
 			e.repair.StartGCRoundsNow()
-			j.setProgress(done, "earlier requests to end")
+			j.setProgress(done, "earlier requests to finish")
 		case awaitHorizon > 0 && isTooRecent:
-			j.setProgress(done, "earlier requests to end")
+			j.setProgress(done, "earlier requests to finish")
 		case awaitHorizon > 0:
 			e.repair.StartGCRoundsNow()
 			j.setProgress(done, fmt.Sprintf("the owners of %d partitions to compare their data", awaitHorizon))

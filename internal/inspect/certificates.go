@@ -132,8 +132,8 @@ func expiryProblem(inUse []*x509.Certificate, now time.Time) (_ condition.Condit
 	}
 	when := first.NotAfter.UTC().Format(time.RFC3339)
 	advice := fmt.Errorf("the %s %q of this node %s at %s; renew it before you restart this node, "+
-		"because an expired certificate allows no new connection", kind, first.Subject, verb, when)
-	c := condition.NewWarning("certificate", "a certificate of this node needs renewal", "the certificates of this node are renewed", advice)
+		"because an expired certificate prevents new connections", kind, first.Subject, verb, when)
+	c := condition.NewWarning("certificate", "a certificate of this node needs renewal", "the certificates of this node have been renewed", advice)
 	c.Summary = summary
 	if len(overdue) == 0 {
 		return c.WithLevel(slog.LevelInfo).WithUrgency(condition.Listed), true

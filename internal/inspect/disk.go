@@ -36,7 +36,7 @@ func diskProblems(r lsm.DiskReport, refusesWrites, isReplicated bool) (all []con
 func unreadableTableAdvice(t lsm.UnreadableTable, isReplicated bool) error {
 	wayOut := "restore a backup of this node"
 	if isReplicated {
-		wayOut = fmt.Sprintf("start all members, so that they can supply the data. If the table still stays, stop this node, "+
+		wayOut = fmt.Sprintf("start all members, so that they can supply the data. If the table is still unreadable, stop this node, "+
 			"add .damaged to the name of %s, and start the node; writes and deletes that only this file had are then lost", t.Name)
 	}
 	return fmt.Errorf("tables cannot be read, and are kept; check that the volume of this node is mounted and sound. "+

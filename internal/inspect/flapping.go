@@ -45,7 +45,7 @@ const (
 // occurred, and the observer's ID.
 var faultTexts = [...]struct{ summary, advice string }{
 	crashed: {"keeps crashing", "%[1]s has restarted without a shutdown %[2]s, as seen by %[3]s; " +
-		"check its log and its system's log for a panic, a lack of memory or a failing liveness probe"},
+		"check its log and the system log for a panic, a lack of memory or a failing liveness probe"},
 	restarted: {"keeps restarting", "%[1]s has stopped and started again %[2]s, as seen by %[3]s; " +
 		"unless that is intended, check why its process exits, and whether its liveness probe fails"},
 	unreachable: {"keeps becoming unreachable", "%[1]s was unreachable from %[3]s %[2]s; " +
@@ -54,11 +54,11 @@ var faultTexts = [...]struct{ summary, advice string }{
 		"check its network, and whether its process is paused"},
 	refusedWrites: {"keeps rejecting writes", "%[1]s has stopped taking writes %[2]s; " +
 		"enlarge its volume if that fills up, or else check its disk"},
-	slowDisk: {"keeps having a slow disk", "the disk of %[1]s became slow %[2]s; " +
+	slowDisk: {"repeatedly has a slow disk", "the disk of %[1]s became slow %[2]s; " +
 		"check what else uses that disk, and its limits, and whether the CPU was saturated"},
 	damaged:        {"keeps losing data", "%[1]s has found damaged data %[2]s; check its disk, and replace that if it is failing"},
 	coldDirMissing: {"keeps losing its cold directory", "the cold directory of %[1]s went missing %[2]s; check the mount of that volume"},
-	wrongClock:     {"keeps having a wrong clock", "the clock of %[1]s went wrong %[2]s; check what sets the time on its machine"},
+	wrongClock:     {"repeatedly has a wrong clock", "the clock of %[1]s went wrong %[2]s; check what sets the time on its machine"},
 }
 
 // faultsByCondition lists the conditions whose occurrences are counted.

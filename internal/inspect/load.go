@@ -22,7 +22,7 @@ const loadTimeout = 2 * time.Second
 // be a fraction of a core.
 const millicoresPerCore = 1000
 
-var errRestarted = fmt.Errorf("%w: it has started or joined just now", errs.NotReady)
+var errRestarted = fmt.Errorf("%w: it has only just started or joined", errs.NotReady)
 
 // MetricSources supplies the measurements that an Inspector cannot take itself.
 type MetricSources struct {

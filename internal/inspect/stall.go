@@ -100,7 +100,7 @@ func remedyForRefusedWrites(memberIDs []string, known []condition.Condition) str
 // RefineAdvice merges a member's own report into the advice of its problem "no-writes".
 func RefineAdvice(problem, report condition.Condition) error {
 	if strings.HasSuffix(report.Summary, faultSummary) {
-		return fmt.Errorf("%s takes no writes. The cause: %w. If that names no remedy, check its disk. "+
+		return fmt.Errorf("%s takes no writes. The cause: %w. If that suggests no fix, check its disk. "+
 			"Its log says whether it needs a restart", problem.Member, diskFault{report.Advice})
 	}
 	if strings.HasSuffix(report.Summary, refusalSummary) {

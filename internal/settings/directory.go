@@ -21,7 +21,7 @@ func ResolveDir(log *slog.Logger, fsys vfs.FS, given string) string {
 		return full
 	}
 	former = vfs.Abs(fsys, former)
-	log.Warn("kvstore: an earlier version has put the files of a network share on another drive, and they are used there; "+
+	log.Warn("kvstore: an earlier version put the files of a network share on another drive, and they are used there; "+
 		"stop the node, and move them or name that directory", "share", full, "directory", former)
 	return former
 }

@@ -29,7 +29,7 @@ func CheckSecret(secret, fileSetting string) error {
 	if !IsPlaceholder(secret) {
 		return nil
 	}
-	return fmt.Errorf("the value is only a placeholder, such as ${NAME}, that nothing has expanded; give the secret itself. "+
+	return fmt.Errorf("the value is only a placeholder, such as ${NAME}, that was not expanded; give the secret itself. "+
 		"If nodes or an archive already use this text, save it in a file and give that as %s, which accepts it with a warning", fileSetting)
 }
 

@@ -42,7 +42,7 @@ func parseCACertificates(files []string, pems [][]byte) (*x509.CertPool, error) 
 	if pool.AppendCertsFromPEM(pems[0]) {
 		return pool, nil
 	}
-	return nil, fmt.Errorf("%s: the file holds no certificate in PEM", files[0])
+	return nil, fmt.Errorf("%s: the file holds no PEM certificate", files[0])
 }
 
 // newPEMReloader returns a function that rereads the PEM files and returns their parsed contents, or the zero value
@@ -68,7 +68,7 @@ func newPEMReloader[T any](
 	}
 	var mu sync.Mutex
 	failing := false
-	unusable := setting + ": what is there now cannot be used; the node goes on with what it has read before"
+	unusable := setting + ": what is there now cannot be used; the node keeps using what it read before"
 	reload := func() (_ T, warning string) {
 		mu.Lock()
 		defer mu.Unlock()

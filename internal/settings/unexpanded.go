@@ -17,7 +17,7 @@ var shellSyntax = []struct {
 }{
 	{regexp.MustCompile(`^~`), "begins with ~, which only a shell expands"},
 	{regexp.MustCompile(`["“”]|(^|[/\\])['‘’]`), "contains quotes, which only a shell removes"},
-	{regexp.MustCompile(`\$[A-Za-z_{(]|%[A-Za-z_][\w()]*%|^%[A-Za-z]|\{\{|` + "`"), "contains a variable that nothing has expanded"},
+	{regexp.MustCompile(`\$[A-Za-z_{(]|%[A-Za-z_][\w()]*%|^%[A-Za-z]|\{\{|` + "`"), "contains an unexpanded variable"},
 	{regexp.MustCompile(`^\pZ|\pZ$|\p{Cc}|\x{feff}|\x{200b}`), "has surrounding white space or an invisible character"},
 	{regexp.MustCompile(` # `), "contains a comment"},
 }

@@ -54,7 +54,7 @@ func ParseSize[T int | int64](s string) (T, error) {
 	}
 	size := int64(n)
 	if int64(T(size)) != size {
-		return 0, errors.New("use less than 2GiB on a system with 32 bits")
+		return 0, errors.New("use less than 2GiB on a 32-bit system")
 	}
 	return T(size), nil
 }
@@ -113,9 +113,9 @@ func sameAddress(a, b string) bool {
 func ParseDirectoryURL(s string) (string, error) { return parseDirectoryURL(filename.HostSyntax(), s) }
 
 func parseDirectoryURL(system filename.Syntax, s string) (string, error) {
-	advice := "write a directory as file:///DIR, with three slashes and its whole path"
+	advice := "write a directory as file:///DIR, with three slashes and its full path"
 	if system == filename.Windows {
-		advice = "write a directory with its whole path, as file:///C:/DIR or file://SERVER/SHARE/DIR"
+		advice = "write a directory with its full path, as file:///C:/DIR or file://SERVER/SHARE/DIR"
 		s = fixWindowsFileURL(strings.ReplaceAll(s, `\`, "/"))
 	}
 	u, err := url.Parse(s)

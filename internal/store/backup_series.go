@@ -55,7 +55,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 		metadata.Numbering = cmp.Or(earlier[0].Numbering, metadata.Numbering)
 	}
 	if err := renameForDeletion(fsys, work); err != nil {
-		return inc, fmt.Errorf("kvstore: %s is left of an earlier backup and cannot be renamed; delete it: %w", work, errs.FromEngine(err))
+		return inc, fmt.Errorf("kvstore: %s is left over from an earlier backup and cannot be renamed; delete it: %w", work, errs.FromEngine(err))
 	}
 	// Free space for the new backup. Ignore failures here, because pruneBackupSeries tries again and reports them.
 	deleteDiscardedBackups(fsys, dir)
@@ -81,7 +81,7 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 	backup = path.Clean(backup)
 	fsys := s.cfg.FS
 	dir := path.Dir(backup)
-	unknown := errs.Invalidf("%s is no incremental backup of this node; "+
+	unknown := errs.Invalidf("%s is not an incremental backup of this node; "+
 		"name the directory that {BackupIncremental|'kvctl backup --keep'} has added", backup)
 	if !series.IsIncrementalBackupDir(fsys, dir) {
 		return inc, unknown
@@ -109,7 +109,7 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 func lockBackupSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, error) {
 	lock, err := fsys.Lock(path.Join(dir, series.LockName))
 	if errors.Is(err, vfs.ErrLocked) {
-		return nil, fmt.Errorf("%w: another backup is being written to %s; wait for its end", errs.Locked, dir)
+		return nil, fmt.Errorf("%w: another backup is being written to %s; wait for it to finish", errs.Locked, dir)
 	}
 	return lock, toPublicBackupError(ctx, err)
 }
@@ -177,7 +177,7 @@ func listOwnBackups(
 		case err != nil:
 			inc.warnf("%s is neither used nor removed, since its %s cannot be read: %v", b.Dir, metadataFileName, err)
 		case n.Node != own.Node || n.ClusterID != own.ClusterID:
-			return nil, "", errs.Invalidf("%s is of node %s in cluster %s (%.8s), and this is %s in %s (%.8s); "+
+			return nil, "", errs.Invalidf("%s belongs to node %s in cluster %s (%.8s), and this is %s in %s (%.8s); "+
 				"each needs a directory of its own, so name another",
 				b.Dir, n.Node, n.Cluster, n.ClusterID, own.Node, own.Cluster, own.ClusterID)
 		default:
@@ -242,7 +242,7 @@ func deleteDiscardedBackups(fsys vfs.FS, dir string) (warnings []string) {
 	}
 	for _, old := range discarded {
 		if err := RemoveAll(fsys, old); err != nil {
-			warnings = append(warnings, fmt.Sprintf("%s is left of an old backup and uses disk space; "+
+			warnings = append(warnings, fmt.Sprintf("%s is left over from an old backup and uses disk space; "+
 				"delete it, or let the node's user do so: %v", old, err))
 		}
 	}

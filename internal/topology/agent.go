@@ -152,7 +152,7 @@ func NewAgent(cfg Config) (*Agent, error) {
 		return nil, err
 	}
 	if len(cfg.Name) > MaxNameBytes {
-		return nil, fmt.Errorf("topology: the cluster name is longer than %d bytes, shorten it", MaxNameBytes)
+		return nil, fmt.Errorf("topology: the cluster name is longer than %d bytes; shorten it", MaxNameBytes)
 	}
 	if cfg.Terms.Expect > 0 && cfg.Survey == nil {
 		return nil, errors.New("topology: Terms.Expect needs a Survey")
@@ -164,7 +164,7 @@ func NewAgent(cfg Config) (*Agent, error) {
 			return nil, fmt.Errorf("%w: epoch %d does not continue the chain", ErrCorrupt, e.Number)
 		}
 		if e.Name != cfg.Name {
-			return nil, fmt.Errorf("%w: the data directory is of %q, not of %q", ErrWrongCluster, e.Name, cfg.Name)
+			return nil, fmt.Errorf("%w: the data directory belongs to %q, not to %q", ErrWrongCluster, e.Name, cfg.Name)
 		}
 		a.appendEpoch(e)
 	}

@@ -168,7 +168,7 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 	for _, n := range e.Ring.Nodes() {
 		m := Member{Node: n, Addr: r.string(), UID: r.uint64()}
 		if r.bad || m.UID == 0 {
-			return nil, fmt.Errorf("%w: member %q is cut short", ErrCorrupt, n.ID)
+			return nil, fmt.Errorf("%w: member %q is truncated", ErrCorrupt, n.ID)
 		}
 		e.Members = append(e.Members, m)
 	}
@@ -212,9 +212,9 @@ func (e *Epoch) validate() error {
 	case e.Voters() == 0:
 		return errors.New("topology: no member with a vote would be left")
 	case len(e.Holds) > MaxJoiners:
-		return fmt.Errorf("topology: more than %d nodes are waited for; add fewer at a time", MaxJoiners)
+		return fmt.Errorf("topology: more than %d nodes would be waiting to join; add fewer at a time", MaxJoiners)
 	case len(e.Intent) > MaxIntentBytes:
-		return fmt.Errorf("topology: an intent has at most %d bytes", MaxIntentBytes)
+		return fmt.Errorf("topology: an intent is limited to %d bytes", MaxIntentBytes)
 	case e.Move == nil:
 		return nil
 	case e.Move.Since == 0, e.Move.Since > e.Number, e.Move.To.Epoch() != e.Number, e.Move.To.Partitions() != e.Ring.Partitions(),

@@ -71,7 +71,7 @@ type Epoch struct {
 // The partition and replica counts are passed to ring.New.
 func Bootstrap(cluster [16]byte, name string, self Member, partitions, replicas int, sloppy bool) (*Epoch, error) {
 	if cluster == [16]byte{} {
-		return nil, fmt.Errorf("topology: the cluster id is zero, draw a random one")
+		return nil, fmt.Errorf("topology: the cluster id is zero; generate a random one")
 	}
 	if len(name) > MaxNameBytes {
 		return nil, fmt.Errorf("topology: the cluster name is longer than %d bytes", MaxNameBytes)
@@ -91,11 +91,11 @@ func Bootstrap(cluster [16]byte, name string, self Member, partitions, replicas 
 func checkMember(m Member) error {
 	switch {
 	case m.ID == "":
-		return fmt.Errorf("topology: the member has no id, give it one")
+		return fmt.Errorf("topology: the member has no id; give it one")
 	case m.UID == 0:
-		return fmt.Errorf("topology: member %q has no UID, draw a random one", m.ID)
+		return fmt.Errorf("topology: member %q has no UID; generate a random one", m.ID)
 	case max(len(m.ID), len(m.Addr), len(m.Zone), len(m.DataCenter)) > MaxNameBytes:
-		return fmt.Errorf("topology: member %.32q has a name or address longer than %d bytes, shorten it", m.ID, MaxNameBytes)
+		return fmt.Errorf("topology: member %.32q has a name or address longer than %d bytes; shorten it", m.ID, MaxNameBytes)
 	}
 	return nil
 }

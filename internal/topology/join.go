@@ -267,7 +267,7 @@ func (a *Agent) handleReplaceRequest(request *message) {
 		a.refuseJoin(m.Addr, ErrTooManyLost, "")
 	case old.Node != m.Node && (!cur.Movable() || old.DataCenter != m.DataCenter):
 		a.refuseJoin(m.Addr, ErrIncompatible,
-			fmt.Sprintf("it is to take the place of a node with another zone, data centre or weight: %q, %q, %v",
+			fmt.Sprintf("it would replace a node with a different zone, data centre or weight: %q, %q, %v",
 				old.Zone, old.DataCenter, old.Weight))
 	case i >= 0:
 		a.replacements[i] = a.recordJoinRequest(a.replacements[i], request)

@@ -132,8 +132,8 @@ func (a *Agent) votersForNewCluster() (voters []Member, err error) {
 			return nil, wording.Errorf("topology: the seed %s has no {Expect|--expect}, or was a member and has lost its data; "+
 				"set {Expect|--expect} at all seeds, or start the other members", addr)
 		case p.terms.Source != terms.Source:
-			return nil, wording.Errorf("topology: the seed %s does not restore the same as this node, so far; "+
-				"if that lasts, see its log, "+
+			return nil, wording.Errorf("topology: the seed %s does not restore the same as this node yet; "+
+				"if this persists, see its log, "+
 				"and give all nodes the same {RestoreFrom and Archive|--restore-from, --at and --archive}", addr)
 		case p.terms != terms:
 			return nil, fmt.Errorf("topology: the seed %s has %+v and this node %+v; give all nodes the same", addr, p.terms, terms)
@@ -152,7 +152,7 @@ func (a *Agent) votersForNewCluster() (voters []Member, err error) {
 	switch maxNodes := len(voters) + len(absent); {
 	case listsEachTwice && len(absent) >= len(ipv6) && len(absent) > 0 && (terms.Policy.Owners > 0 || terms.Expect <= maxNodes/2):
 		return nil, fmt.Errorf("topology: the seeds have as many IPv4 as IPv6 addresses, and those at %s do not answer; "+
-			"have each node listen on both families, by an address without a host such as :7470, "+
+			"have each node listen on both families, using an address without a host such as :7470, "+
 			"or use seeds of one family", strings.Join(absent, ", "))
 	case terms.Policy.Owners > 0 && len(absent) > 0:
 		return nil, fmt.Errorf("topology: the seeds at %s do not answer, and may be members of a cluster; "+
@@ -164,10 +164,10 @@ func (a *Agent) votersForNewCluster() (voters []Member, err error) {
 			"set it to at least %d, or name fewer seeds", terms.Expect, maxNodes, maxNodes/2+1)
 	case !slices.ContainsFunc(voters, a.cfg.Self.Is):
 		return nil, fmt.Errorf("topology: this node, at %s, is not among the seeds and does not count; "+
-			"it waits for %d of them to form the cluster", a.cfg.Self.Addr, terms.Expect)
+			"it is waiting for %d of them to form the cluster", a.cfg.Self.Addr, terms.Expect)
 	case maxNodes < terms.Expect:
 		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name only %d so far; "+
-			"start more nodes, and see that the seeds name them before they are ready", terms.Expect, maxNodes)
+			"start more nodes, and make sure that the seeds name them before they are ready", terms.Expect, maxNodes)
 	case len(voters) < terms.Expect:
 		return nil, fmt.Errorf("topology: %d of the %d expected nodes answer; "+
 			"start those at %s, or check the addresses that they advertise",
@@ -194,7 +194,7 @@ func (r *rollCall) checkEnoughVolumes(voters []Member, replicas int) error {
 	if len(withVolumes) == 0 || len(withVolumes) >= replicas || !slices.ContainsFunc(voters, lacksVolume) {
 		return nil
 	}
-	return wording.Errorf("topology: the seeds that declare a volume become the first owners, and so far only %d of %d needed do; "+
+	return wording.Errorf("topology: the seeds that declare a volume become the first owners, and only %d of the %d needed declare one; "+
 		"start more with a volume and {Persistent|--persistent}, or leave that setting out everywhere", len(withVolumes), replicas)
 }
 

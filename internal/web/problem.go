@@ -24,7 +24,7 @@ func NewProblem(status int, code, message string) *Problem {
 // MethodNotAllowed sets the Allow header on w and returns a Problem with status 405.
 func MethodNotAllowed(w http.ResponseWriter, allowed string) *Problem {
 	w.Header().Set("Allow", allowed)
-	return NewProblem(http.StatusMethodNotAllowed, "method_not_allowed", "this path takes "+allowed)
+	return NewProblem(http.StatusMethodNotAllowed, "method_not_allowed", "this path accepts "+allowed)
 }
 
 func (p *Problem) Error() string { return p.Message }

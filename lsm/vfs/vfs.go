@@ -110,7 +110,7 @@ func makeDir(fsys FS, dir string) error {
 	}
 	if err := fsys.MkdirAll(dir); err != nil {
 		if missing != nil && errors.Is(err, fs.ErrExist) {
-			return fmt.Errorf("%s is a link to a directory that is not there; is its volume mounted? %w", dir, err)
+			return fmt.Errorf("%s is a link to a directory that does not exist; is its volume mounted? %w", dir, err)
 		}
 		return err
 	}

@@ -154,7 +154,7 @@ func (r *BucketClient) listObjectsUpTo(ctx context.Context, name string) (*Catal
 	}
 	if len(c.listed) == 0 && misnamed != "" {
 		return nil, errorfWithSentinel(errs.Incompatible, "there is no archive here, but the object %q looks like part of one; "+
-			"name the directory or prefix that has the objects as they were written", misnamed)
+			"name the directory or prefix that the archive was originally written to", misnamed)
 	}
 	return c, nil
 }
@@ -346,7 +346,7 @@ func (c *Catalog) CheckNotForked() error {
 				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, FormatTime(h.endTimeMillis()))
 			}
 			return errorfWithSentinel(errs.Incompatible, "two clusters have written to this archive side by side, %s and %s; "+
-				"give each that still runs an archive of its own, "+
+				"give each running cluster its own archive, "+
 				"and to read or restore one, name it {as ClusterID|with --cluster-id}", describe(h), describe(newest))
 		}
 	}

@@ -126,7 +126,7 @@ func (d *DirBucket) exists() (bool, error) {
 	isDeadLink := slices.Contains(beside, path.Base(dir))
 	isRoot := dir == "" || filename.HostSyntax().IsVolume(dir)
 	if err != nil || isDeadLink || isRoot || d.seen.Load() {
-		return false, notDirectoryError{fmt.Errorf("the directory %q is not there (is its volume mounted?); "+
+		return false, notDirectoryError{fmt.Errorf("the directory %q does not exist (is its volume mounted?); "+
 			"to begin a new archive there, create it", d.Path)}
 	}
 	return false, nil

@@ -152,7 +152,7 @@ func (a *Archiver) Close(ctx context.Context) error {
 }
 
 var errWritesDropped = errors.New("kvstore: the bucket has not kept up with the writes, " +
-	"and this node could not make up for them before it stopped")
+	"and this node could not upload the missing ones before it stopped")
 
 // StopRetrying makes Close give up when an upload fails, instead of retrying until the bucket is available.
 func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }

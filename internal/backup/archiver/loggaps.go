@@ -244,7 +244,7 @@ func (a *Archiver) ShouldDelayPartitionMove(v *cluster.View, next *topology.Epoc
 	// then let them proceed for an equally long period.
 	if a.moveDelayBegan.IsZero() || time.Since(a.moveDelayBegan) > 2*maxMoveDelay {
 		a.moveDelayBegan = time.Now()
-		a.life.Logger.Info("kvstore: rebalancing waits for the archive to catch up", "limit", maxMoveDelay)
+		a.life.Logger.Info("kvstore: rebalancing is waiting for the archive to catch up", "limit", maxMoveDelay)
 	}
 	return time.Since(a.moveDelayBegan) < maxMoveDelay
 }

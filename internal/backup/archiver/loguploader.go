@@ -191,7 +191,7 @@ func (up *logUploader) beginLogStream(b *logBatch) {
 	if up.stream.Stream != 0 {
 		up.overflowStream.Store(stream)
 		up.archiver.recordBufferOverflow(up.stream, b)
-		up.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
+		up.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node is uploading the missing ones from its disk",
 			"from", archive.FormatTime(up.stream.Through), "until", archive.FormatTime(b.markers[0].Time))
 	}
 	up.stream = store.ArchivedSegment{Stream: stream, Began: b.markers[0].Time}

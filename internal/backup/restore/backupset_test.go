@@ -153,7 +153,7 @@ func TestCheckEmptiedNode(t *testing.T) {
 
 		set, err = s.check(former, other)
 		require.NoError(c.T, err)
-		require.Contains(c.T, strings.Join(set.Notes, "\n"), former+" is of epoch")
+		require.Contains(c.T, strings.Join(set.Notes, "\n"), former+" is from epoch")
 	})
 }
 

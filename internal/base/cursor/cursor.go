@@ -56,7 +56,7 @@ func Decode(cursor string) (string, error) {
 	b, err := encoding.DecodeString(cursor[len(marker):])
 	end := len(b) - crc32.Size
 	if err != nil || end <= 0 || crc32.ChecksumIEEE(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
-		return "", errs.Invalidf("the cursor is corrupted or cut short; pass it on unchanged, or start the scan again without it")
+		return "", errs.Invalidf("the cursor is corrupted or truncated; pass it on unchanged, or start the scan again without it")
 	}
 	return string(b[:end]), nil
 }
@@ -85,7 +85,7 @@ func CheckKeyInScannedGroup(key, prefix string) error {
 		return errs.Invalidf("the cursor is corrupted, or does not belong to group %q; "+advice, scanned)
 	}
 	if found != scanned {
-		return errs.Invalidf("the cursor belongs to group %q, but the scan is of group %q; "+advice, found, scanned)
+		return errs.Invalidf("the cursor belongs to group %q, but the scan is for group %q; "+advice, found, scanned)
 	}
 	return nil
 }

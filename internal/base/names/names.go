@@ -112,7 +112,7 @@ func soleUnicastAddress(addrs []net.Addr) (string, error) {
 		ips = slices.DeleteFunc(ips, func(ip net.IP) bool { return ip.To4() == nil })
 	}
 	if len(ips) != 1 {
-		return "", fmt.Errorf("this machine has %d addresses that others may reach: %v", len(ips), ips)
+		return "", fmt.Errorf("this machine has %d addresses that other machines may reach: %v", len(ips), ips)
 	}
 	return ips[0].String(), nil
 }

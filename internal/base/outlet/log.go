@@ -45,7 +45,7 @@ func (h queueingHandler) Handle(ctx context.Context, r slog.Record) error {
 	droppedBefore := h.log.DroppedCount()
 	h.log.Send(func() {
 		if droppedBefore > h.log.dropsReported && h.next.Enabled(ctx, slog.LevelWarn) {
-			gap := slog.NewRecord(r.Time, slog.LevelWarn, "kvstore: log lines were dropped, as their reader was slow or gone", 0)
+			gap := slog.NewRecord(r.Time, slog.LevelWarn, "kvstore: log lines were dropped, because the output was slow or closed", 0)
 			gap.Add("lines", droppedBefore-h.log.dropsReported)
 			if h.next.Handle(ctx, gap) == nil {
 				h.log.dropsReported = droppedBefore
@@ -90,7 +90,7 @@ func (g recoveringHandler) Enabled(ctx context.Context, l slog.Level) (enabled b
 func (g recoveringHandler) Handle(ctx context.Context, r slog.Record) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("the log handler has panicked: %v", p)
+			err = fmt.Errorf("the log handler panicked: %v", p)
 		}
 	}()
 	return g.next.Handle(ctx, r)

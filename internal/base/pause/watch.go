@@ -29,8 +29,8 @@ const (
 
 // ErrLate rejects a write that may have been waiting while the server's process was paused, so that its client may
 // have given up. It wraps kvstore.ErrNotReady.
-var ErrLate = fmt.Errorf("%w: the server stood still, and this write may have waited for it longer than its caller did; "+
-	"it was not applied, send it again", errs.NotReady)
+var ErrLate = fmt.Errorf("%w: the server stood still, and the caller of this write may have given up; "+
+	"it was not applied, so send it again", errs.NotReady)
 
 // A Watch detects process pauses by noticing that a periodic timer fires late. It has no goroutine, and its timer
 // stops once the Watch is garbage collected.

@@ -56,7 +56,7 @@ func (p *rolePlanner) checkChangeInCentre(c topology.Change, centreMembers []int
 
 func lacksVolumeError(id string) error {
 	return errs.Invalidf("%s declares no volume, so it gets no data; use an instance with a volume and {Options.Persistent|--persistent}, "+
-		"or to give up volumes, first roll all owners out without {Persistent|--persistent}", id)
+		"or to stop using volumes, first roll all owners out without {Persistent|--persistent}", id)
 }
 
 // AdviseFirstOwners returns the command that gives a data centre its first owners, if one has none and enough standbys.

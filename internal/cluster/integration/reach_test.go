@@ -69,7 +69,7 @@ func TestUnreachable(t *testing.T) {
 	for says, advertise := range map[string]string{
 		"connection refused":           nobody,
 		"is not a kvstore node":        other.Addr().String(),
-		"tells as its own":             seeds[0],
+		"advertises as its own":        seeds[0],
 		"set Options.Advertise to one": nobody,
 	} {
 		db := start(advertise)

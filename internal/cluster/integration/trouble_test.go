@@ -57,8 +57,8 @@ func TestSimStrangers(t *testing.T) {
 		alone, stranger = true, true
 		c.Restart(0)
 		time.Sleep(2 * time.Minute)
-		require.Equal(c.T, 1, logs[1].count("at a member's address answers a node of another cluster"))
-		require.Equal(c.T, 1, logs[2].count("at a member's address answers a node of another cluster"))
+		require.Equal(c.T, 1, logs[1].count("a node of another cluster answers at a member's address"))
+		require.Equal(c.T, 1, logs[2].count("a node of another cluster answers at a member's address"))
 		sim.PutTestValue(c, 0, "k", 1)
 		alone = false // too late: the directory is of its cluster
 		c.Crash(0)

@@ -29,7 +29,7 @@ const (
 )
 
 // ErrFull means that a read failed because the memory budget is exhausted.
-var ErrFull = fmt.Errorf("%w: other callers hold all the memory for values that are being sent; try again", errs.Overloaded)
+var ErrFull = fmt.Errorf("%w: other callers are using all the memory for values that are being sent; try again", errs.Overloaded)
 
 // A Claim is one client's memory reservation in a Budget. It implements context.Context, so that it can be passed
 // down to the code that reads values. Reads that share a Claim must run one at a time.

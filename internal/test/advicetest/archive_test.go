@@ -149,7 +149,7 @@ var archiveRows = []row{
 			w.moved, w.heard = w.bucket.Objects(), nil
 			w.begin(1, 2, 3)
 		},
-		says: []string{"is of a newer format"},
+		says: []string{"has a newer format"},
 		remedy: func(w *world) {
 			w.stop(1, 2, 3)
 			w.Equal(w.moved, w.bucket.Objects(), "this version leaves alone what it cannot read")

@@ -125,7 +125,7 @@ var argumentRows = []row{
 		},
 	},
 	refusedSeed("a seed has an unknown scheme", "127.0.0.1:1", "http://"+serviceName+".:1", serviceSeed, "use host:port, dns://name:port"),
-	refusedSeed("the seed of an SRV record has a port", "n0.:1", "srv://"+serviceName+".:1", "srv://"+serviceName+".", "the SRV record tells it"),
+	refusedSeed("the seed of an SRV record has a port", "n0.:1", "srv://"+serviceName+".:1", "srv://"+serviceName+".", "the SRV record provides it"),
 	{
 		name: "a node has the name of another cluster",
 		cause: func(w *world) {

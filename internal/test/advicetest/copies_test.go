@@ -241,9 +241,9 @@ var copyRows = []row{
 	{
 		name:  "two founders restore different backups",
 		cause: restoreFromTwoBackups,
-		says:  []string{"these are other backups than the restore began with"},
+		says:  []string{"these are not the backups that the restore began with"},
 		remedy: func(w *world) {
-			odd := w.speaker("these are other backups")
+			odd := w.speaker("these are not the backups")
 			began := w.settings[3-odd].RestoreFrom
 			if began.Backups[0] == "/earlier" {
 				w.mayLose(w.moment, time.Now())

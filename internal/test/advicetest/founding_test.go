@@ -262,7 +262,7 @@ var foundingRows = []row{
 }
 
 var settingRows = []row{
-	ignoredVariable("KVSTORE_NODEID", "n0", "is no setting and is ignored; use"),
+	ignoredVariable("KVSTORE_NODEID", "n0", "is not a setting and is ignored; use"),
 	ignoredVariable("KVSTORE_PARTITIONS", "32", "since the program sets Options."),
 	ignoredVariable("KVSTORE_ARCHIVE", "", "is given, but empty"),
 	ignoredVariable("KVSTORE_ARCHIVE_KEEP", "24h", "are given without KVSTORE_ARCHIVE"),

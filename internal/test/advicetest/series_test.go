@@ -91,8 +91,8 @@ var seriesRows = []row{
 			_, err := w.db().BackupIncremental(w.ctx, "/series", 1)
 			w.fails(err)
 		},
-		says:   []string{"is left of an earlier backup"},
-		remedy: deleteNamed("is left of an earlier backup"),
+		says:   []string{"is left over from an earlier backup"},
+		remedy: deleteNamed("is left over from an earlier backup"),
 	},
 	{
 		name: "an old backup cannot be renamed",
@@ -110,7 +110,7 @@ var seriesRows = []row{
 			w.refuse(0, vfs.OpRemove, "/series/.discarded-", syscall.EACCES)
 			w.backUp("/series")
 		},
-		says: []string{"is left of an old backup"},
+		says: []string{"is left over from an old backup"},
 		remedy: func(w *world) {
 			w.diskFaults[0].Store(nil) // That lets the node's user delete them.
 			w.relyOnSeries("/series")

@@ -462,7 +462,7 @@ func (s *suite) testConcurrent() {
 				_, err = f.ReadAt(q, off)
 				s.reportError(err)
 				if string(p) != string(q) {
-					s.T.Errorf("writer %d reads something else than it wrote", w)
+					s.T.Errorf("writer %d does not read back what it wrote", w)
 				}
 			}
 			s.reportError(f.SyncData())

@@ -39,7 +39,7 @@ type csvLayout struct {
 // missingNewlineWarning is reported for a last row that looks complete but has no line ending.
 const missingNewlineWarning = "the file ends without a line ending, so it may have been truncated in this line"
 
-var errEscaped = errors.New("a backslash in quotes is an escape in the text of 'kvctl scan', and none in TSV; " +
+var errEscaped = errors.New("a backslash in quotes is an escape in the text of 'kvctl scan', but not in TSV; " +
 	"import the output of 'kvctl export', or give --no-header for TSV")
 
 var errTruncatedRow = errors.New("the file ends in the middle of this row, so it seems to be truncated; if it is complete, end its last line")
@@ -52,7 +52,7 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]rawFields, error) 
 	}
 	switch {
 	case t.firstLine < l.dataLine && err != nil:
-		t.warn("what is above the header is left out")
+		t.warn("the text above the header is left out")
 		return nil, nil
 	case t.firstLine < l.dataLine:
 		return nil, nil
@@ -161,7 +161,7 @@ func (l *csvLayout) readRow(t *textScanner) (cells []string, err error) {
 
 var (
 	errOpenQuote  = errors.New("a quote is never closed")
-	errAfterQuote = errors.New("text follows a closing quote; write a quote inside quotes twice")
+	errAfterQuote = errors.New("text follows a closing quote; double any quote inside a quoted field")
 )
 
 // readCell reads one cell and reports whether more cells follow in the row.

@@ -42,7 +42,7 @@ func (c *Client) readInfo(ctx context.Context, section string, required ...strin
 		}
 		info := parsePairs(text, "\n", ":")
 		if text == "" || slices.ContainsFunc(required, func(field string) bool { return info[field] == "" }) {
-			return nil, fmt.Errorf("INFO %s does not say", section)
+			return nil, fmt.Errorf("INFO %s does not report it", section)
 		}
 		servers[node.Options().Addr] = info
 	}
@@ -64,7 +64,7 @@ func (c *Client) CheckReplica(ctx context.Context) (notes []string, err error) {
 		link, hasPrimary := info["master_link_status"]
 		if hasPrimary && link != "up" && !c.AllowStaleReplica {
 			return nil, fmt.Errorf("the Redis server at %s: %w: it is a replica without a link to its primary, so its data may be stale; "+
-				"use the primary or, if that is gone permanently, run REPLICAOF NO ONE on the replica; "+
+				"use the primary or, if that is permanently gone, run REPLICAOF NO ONE on the replica; "+
 				"--allow-stale-replica accepts the risk", addr, ErrUnavailable)
 		}
 		isReplica = isReplica || hasPrimary
@@ -142,7 +142,7 @@ func (c *Client) CheckEvictions(ctx context.Context) error {
 	now, err := c.countEvictions(ctx)
 	for addr, before := range c.evictions {
 		if now[addr] > before {
-			return fmt.Errorf("%w: the Redis server at %s has evicted %d keys meanwhile; "+
+			return fmt.Errorf("%w: the Redis server at %s has evicted %d keys during the copy; "+
 				"raise its maxmemory, and set its maxmemory-policy to noeviction", ErrDataLoss, addr, now[addr]-before)
 		}
 	}

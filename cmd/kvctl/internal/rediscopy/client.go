@@ -143,7 +143,7 @@ func (c *Client) explain(err error) error {
 	case redis.IsPermissionError(err):
 		err = fmt.Errorf("%w: %s", ErrDenied, text)
 	case errors.As(err, new(x509.HostnameError)):
-		err = fmt.Errorf("%w: %s; use a host name that the certificate is for, or give its CA as --redis-tls-ca "+
+		err = fmt.Errorf("%w: %s; use a host name that matches the certificate, or give its CA as --redis-tls-ca "+
 			"and add --redis-tls-skip-name", ErrDenied, text)
 	case badCertificate:
 		err = fmt.Errorf("%w: %s; give the CA that signed the certificate as --redis-tls-ca", ErrDenied, text)
@@ -152,9 +152,9 @@ func (c *Client) explain(err error) error {
 	case isErrorReply(err):
 		err = errors.New(text)
 	case c.endpoint.TLS:
-		err = fmt.Errorf("%w: %s; check that it runs with TLS, and whether it needs --redis-tls-cert", ErrUnavailable, text)
+		err = fmt.Errorf("%w: %s; check that it uses TLS, and whether it needs --redis-tls-cert", ErrUnavailable, text)
 	default:
-		err = fmt.Errorf("%w: %s; check that it runs, and use rediss:// if it needs TLS", ErrUnavailable, text)
+		err = fmt.Errorf("%w: %s; check that it is running, and use rediss:// if it needs TLS", ErrUnavailable, text)
 	}
 	return fmt.Errorf("the Redis server at %s: %w", c.endpoint.Addr, err)
 }

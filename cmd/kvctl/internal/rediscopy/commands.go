@@ -56,7 +56,7 @@ func (c *Client) checkCommands(ctx context.Context) (notes []string) {
 	}
 	if lacking != nil {
 		notes = append(notes, "warning: kvstore does not support these commands, which the server's clients have called: "+
-			strings.Join(lacking, ", ")+"; change those programs before they move")
+			strings.Join(lacking, ", ")+"; change those programs before migrating them")
 	}
 	if calls["exec"]+calls["eval"]+calls["evalsha"]+calls["eval_ro"]+calls["evalsha_ro"] > 0 {
 		notes = append(notes, "warning: the server's clients use transactions or scripts; in kvstore, each can use only one key")

@@ -181,7 +181,7 @@ var basicFunctions = nativeFunctions{
 		}
 		values, caught = f.protectedCall(handler, caught.value)
 		if caught != nil {
-			f.abort(limitError("the handler of an xpcall has failed"))
+			f.abort(limitError("the xpcall error handler failed"))
 		}
 		return results(false, valueOrNil(values, 0))
 	},

@@ -117,9 +117,9 @@ func shaOf(source []byte) string {
 func CheckSupported(source []byte) error {
 	switch {
 	case len(source) > maxSourceBytes:
-		return compileError(fmt.Sprintf("a script has at most %d bytes; pass data as arguments", maxSourceBytes))
+		return compileError(fmt.Sprintf("a script can have at most %d bytes; pass data as arguments", maxSourceBytes))
 	case bytes.HasPrefix(source, []byte("#!")):
-		return compileError("kvstore takes no first line with #!; leave it out, and use EVAL_RO for the flag no-writes")
+		return compileError("kvstore takes no first line with #!; leave it out, and use EVAL_RO for the no-writes flag")
 	}
 	return nil
 }

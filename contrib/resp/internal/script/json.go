@@ -96,7 +96,7 @@ func (e *encoder) arrayLength(t *table) int {
 		count++
 	}
 	if last > math.MaxInt32 {
-		e.abort(limitError("cjson cannot encode a table whose keys are such large numbers; make strings of them"))
+		e.abort(limitError("cjson cannot encode a table whose keys are such large numbers; convert them to strings"))
 	}
 	if last > 2*count && last > 10 {
 		e.raiseAtCaller("Cannot serialise table: excessively sparse array")

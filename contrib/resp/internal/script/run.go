@@ -47,7 +47,7 @@ func NewAbortError(reason string) error { return limitError(reason) }
 
 var (
 	errSteps  = limitError(fmt.Sprintf("it has taken %d steps", maxSteps))
-	errMemory = limitError(fmt.Sprintf("it has made %d MiB of strings and tables", maxBytes>>20))
+	errMemory = limitError(fmt.Sprintf("it has allocated %d MiB of strings and tables", maxBytes>>20))
 )
 
 const errDepth limitError = "stack overflow"

@@ -264,7 +264,7 @@ func (r *interpreter) listLength(t *table) int {
 	if high == 0 || t.array[high-1] != nil {
 		for low, high = high, high+1; r.rawGetIndex(t, high) != nil; low, high = high, 2*high {
 			if high >= 1<<30 {
-				r.abort(limitError("a list has too large gaps for a length"))
+				r.abort(limitError("a list is too sparse to have a length"))
 			}
 		}
 	}

@@ -29,14 +29,14 @@ var nodeActions = []nodeAction{
 	{
 		name: "start", allowedStates: []string{stateKilled, stateEmptied}, restores: true,
 		do:           (*interactiveDemo).startNode,
-		announcement: "starts, and gets what it lacks from the others.",
+		announcement: "starts and fetches its missing data from the others.",
 	},
 	{
 		name: "freeze", allowedStates: []string{stateServing}, checkAllowed: checkCanFreeze,
 		do: func(_ *interactiveDemo, _ context.Context, n *node) error {
 			return n.setStateAndGetProcess(stateFrozen).freeze()
 		},
-		announcement: "got SIGSTOP. Its connections stay open, and it answers nothing.",
+		announcement: "got SIGSTOP. Its connections stay open, but it does not respond.",
 	},
 	{
 		name: "thaw", allowedStates: []string{stateFrozen}, restores: true,
@@ -50,7 +50,7 @@ var nodeActions = []nodeAction{
 		do: func(_ *interactiveDemo, ctx context.Context, n *node) error {
 			return postJSON(ctx, n.setStateAndGetProcess(stateCutOff).API+"/cable", true)
 		},
-		announcement: "is cut off. It runs, but all that it sends or is sent vanishes.",
+		announcement: "is cut off. It runs, but all traffic to and from it is dropped.",
 	},
 	{
 		name: "reconnect", allowedStates: []string{stateCutOff}, restores: true,

@@ -116,7 +116,7 @@ func run(args []string, out, errs *os.File) int {
 		fmt.Fprintln(errs, "cluster:", err)
 	case !t.score.passed():
 		status = exitFailed
-		fmt.Fprintln(errs, "cluster: not everything went as promised; see above")
+		fmt.Fprintln(errs, "cluster: not everything went as expected; see above")
 	}
 	fmt.Fprintln(out, strings.Join(wrapText("Verdict: ", t.score.verdict(err), width), "\n"))
 	return status
@@ -127,13 +127,13 @@ func parseFlags(args []string, errs io.Writer) (settings, error) {
 	f := flag.NewFlagSet("cluster", flag.ContinueOnError)
 	f.SetOutput(errs)
 	f.IntVar(&s.nodes, "nodes", 3, "`number` of nodes")
-	f.BoolVar(&s.headless, "headless", false, "print one line per step, as also when the output is not a terminal")
+	f.BoolVar(&s.headless, "headless", false, "print one line per step, which is the default if the output is not a terminal")
 	f.StringVar(&s.dir, "dir", "", "empty `directory` for data and logs, kept at the end (default a temporary one, removed at the end)")
 	f.StringVar(&s.source, "src", "", "`directory` whose files are stored (default $(go env GOROOT)/src)")
-	f.IntVar(&s.maxFile, "max-file", 1<<20, "skip files of more `bytes`")
-	f.IntVar(&s.files, "files", 0, "store at most so `many` files (default all)")
+	f.IntVar(&s.maxFile, "max-file", 1<<20, "skip files larger than this many `bytes`")
+	f.IntVar(&s.files, "files", 0, "store at most this `many` files (default all)")
 	f.IntVar(&s.callers, "callers", 32, "`number` of requests in flight")
-	f.DurationVar(&s.outage, "outage", 8*time.Second, "how `long` reads and writes go on around the kill, before the restart")
+	f.DurationVar(&s.outage, "outage", 8*time.Second, "how `long` reads and writes continue around the kill, before the restart")
 	f.BoolVar(&s.grow, "grow", false, "another tour: add three nodes, lose a disk, remove three nodes")
 	f.BoolVar(&s.autoscale, "autoscale", false, "another tour: the cluster starts and stops nodes as a load rises and falls")
 	f.BoolVar(&s.play, "play", false,
@@ -152,11 +152,11 @@ func parseFlags(args []string, errs io.Writer) (settings, error) {
 	case s.nodes < minNodes || s.nodes > maxNodes:
 		return s, fmt.Errorf("-nodes is %d; use %d to %d", s.nodes, minNodes, maxNodes)
 	case s.regions && (s.grow || s.autoscale || s.nodes > maxNodes/2):
-		return s, fmt.Errorf("-regions goes with neither -grow nor -autoscale, and with at most -nodes %d", maxNodes/2)
+		return s, fmt.Errorf("-regions cannot be combined with -grow or -autoscale, and allows at most -nodes %d", maxNodes/2)
 	case s.maxFile < 0 || s.maxFile > maxValueBytes-tagBytes:
 		return s, fmt.Errorf("-max-file is %d; use 0 to %d", s.maxFile, maxValueBytes-tagBytes)
 	case s.callers < 1 || s.files < 0 || s.outage < 0:
-		return s, errors.New("-callers must be positive, -files and -outage not negative")
+		return s, errors.New("-callers must be positive, and -files and -outage must not be negative")
 	case s.grow && s.autoscale, s.play && (s.grow || s.autoscale):
 		return s, errors.New("-grow, -autoscale and -play are different tours; choose one")
 	case s.port < 0 || s.port > math.MaxUint16:

@@ -70,8 +70,8 @@ func (t *demoRun) printSummary(w io.Writer, width int) {
 	if t.changesMembers() {
 		line("retried", &s.retries, "after a retryable error")
 	} else {
-		line("failed over", &s.retries, "under way at the kill, and sent again")
-		line("stale at one", &s.staleAtOne, "before the kill; reads at one may be")
+		line("failed over", &s.retries, "in flight at the kill, and sent again")
+		line("stale at one", &s.staleAtOne, "before the kill; reads at one may be stale")
 	}
 	if t.play {
 		line("refused", &s.refused, "for lack of a quorum")

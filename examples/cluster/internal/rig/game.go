@@ -164,7 +164,7 @@ func (g *interactiveDemo) monitorNode(n *node) {
 			if err == nil && r.hasAllData() {
 				g.runUnlessProcessKilled(p, func() {
 					n.filling.Store(false)
-					g.announce("%s serves, and has all its data.", n.config.ID)
+					g.announce("%s is serving, and has all its data.", n.config.ID)
 				})
 				return
 			}
@@ -183,7 +183,7 @@ func (g *interactiveDemo) handleProcessExit(n *node, p *process) {
 	})
 	if p.cmd.ProcessState.Exited() {
 		// The process exited by itself and not because of a signal, which is an error.
-		g.recordError("%v", n.withLogTail(fmt.Errorf("it ended with %v", p.cmd.ProcessState)))
+		g.recordError("%v", n.withLogTail(fmt.Errorf("it exited with %v", p.cmd.ProcessState)))
 	}
 }
 

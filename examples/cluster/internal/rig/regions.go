@@ -77,7 +77,7 @@ func (g *interactiveDemo) linkState() string {
 
 func (g *interactiveDemo) serveCutLink(w http.ResponseWriter, _ *http.Request) {
 	g.writePanelState(w, g.runExclusive(func(context.Context) error {
-		g.announce("The link is cut. Each region goes on alone, and keeps what the other misses.")
+		g.announce("The link is cut. Each region continues alone, and keeps what the other misses.")
 		return os.WriteFile(g.linkCutMarkerPath(), nil, 0o644)
 	}))
 }

@@ -42,12 +42,12 @@ func (s *requestStats) verdict(err error) string {
 	acked := formatCount(int(s.acked.Load()))
 	switch {
 	case !s.passed():
-		return fmt.Sprintf("FAILED. Of %s acknowledged writes it lost %d; %d reads gave wrong bytes, and %d requests failed.",
+		return fmt.Sprintf("FAILED. Of %s acknowledged writes it lost %d; %d reads returned wrong bytes, and %d requests failed.",
 			acked, s.lost.Load(), s.wrong.Load(), s.errors.Load())
 	case errors.Is(err, errInterrupted):
 		return "none, since the demo was interrupted before its last check. No loss was seen until then."
 	case err != nil:
-		return "FAILED. The demo did not get to its end; no loss was seen until then."
+		return "FAILED. The demo did not finish; no loss was seen until then."
 	}
 	return fmt.Sprintf("PASSED. None of %s acknowledged writes was lost.", acked)
 }

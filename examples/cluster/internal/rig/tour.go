@@ -276,7 +276,7 @@ func (t *demoRun) readStoredFiles(ctx context.Context, level kvstore.Consistency
 	rate := float64(read) / time.Since(began).Seconds()
 	result := fmt.Sprintf("%s checksums compared: %s/s", formatCount(int(read)), formatCount(int(rate)))
 	if level == kvstore.One {
-		result += fmt.Sprintf("; %d stale, as may be at one", t.score.staleAtOne.Load())
+		result += fmt.Sprintf("; %d stale, which level one allows", t.score.staleAtOne.Load())
 	}
 	return result, ctx.Err()
 }
@@ -293,7 +293,7 @@ func (t *demoRun) killNodeUnderLoad(ctx context.Context) (string, error) {
 	killed := time.Now()
 	t.killed.Store(&killed)
 	n.kill()
-	t.showMessage("%v got SIGKILL; reads and writes go on", n)
+	t.showMessage("%v got SIGKILL; reads and writes continue", n)
 	acked := t.score.acked.Load()
 	read := t.score.read.Load()
 	errs := t.score.errors.Load()
