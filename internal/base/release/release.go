@@ -4,7 +4,7 @@ package release
 
 // Version is the version that kvctl, the metrics and the console report. It matches the newest changelog entry.
 // While that entry is "Unreleased", it is the next version with the suffix "-dev".
-const Version = "v0.12.0-dev"
+const Version = "v0.12.0"
 
 // Number is Version as the handshake sends it: major*1,000,000 + minor*1,000 + patch.
 const Number = 12_000
