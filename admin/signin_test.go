@@ -19,6 +19,6 @@ func TestPromptsNameTheOptionOfTheirToken(t *testing.T) {
 
 	db = open(t, &kvstore.Options{Grants: []kvstore.Grant{}})
 	h = Handler(db, &Options{Keys: &Credentials{Token: "for-keys"}})
-	require.Contains(t, get(h, "/console/api/state").Body.String(), `wants a token from Options.Grants"`)
+	require.Contains(t, get(h, "/console/api/state").Body.String(), `requires a token from Options.Grants"`)
 	require.Equal(t, "Enter the token in admin.Options.Keys, or a token from Options.Grants.", h.(*handler).keysPrompt())
 }

@@ -347,7 +347,7 @@ func TestPruneCountsFromTheGivenBackup(t *testing.T) {
 	_, err := s.db.PruneBackups(t.Context(), dirs[2], 0)
 	require.ErrorIs(t, err, kvstore.ErrInvalid)
 	_, err = s.open("other", "m").PruneBackups(t.Context(), dirs[2], 1)
-	require.ErrorContains(t, err, "of node n in")
+	require.ErrorContains(t, err, "belongs to node n in")
 
 	info, err := s.db.PruneBackups(t.Context(), dirs[2], 2)
 	require.NoError(t, err)
@@ -387,7 +387,7 @@ func TestIncrementalRefusals(t *testing.T) {
 		want string
 	}{
 		{s.db, nightly, 0, "keep is 0"},
-		{s.db, "", 1, "no name"},
+		{s.db, "", 1, "name is empty"},
 		{s.db, "node", 1, "holds a node"},
 		{s.db, "node/data", 1, "files of a node"},
 		{s.db, "node/data/nightly", 1, "files of a node"},
@@ -396,8 +396,8 @@ func TestIncrementalRefusals(t *testing.T) {
 		{s.db, nightly + "/n", 1, "lies among"},
 		{s.db, "set", 1, "such as set/plain"},
 		{s.db, "all", 1, "such as all/n"},
-		{s.open("other", "m"), nightly, 1, "of node n in"},
-		{s.open("emptied", "n"), nightly, 1, "of node n in"},
+		{s.open("other", "m"), nightly, 1, "belongs to node n in"},
+		{s.open("emptied", "n"), nightly, 1, "belongs to node n in"},
 	} {
 		_, err := c.db.BackupIncremental(ctx, c.dir, c.keep)
 		require.ErrorIs(t, err, kvstore.ErrInvalid, c.dir)

@@ -107,7 +107,7 @@ func TestUnmet(t *testing.T) {
 	require.Contains(t, rep.Unmet, "3 replicas do not fit into distinct zones: some hold 2")
 	_, rep, err = Rebalance(r, named(2, 1))
 	require.NoError(t, err)
-	require.Contains(t, rep.Unmet, "3 replicas are wanted, only 2 nodes hold data")
+	require.Contains(t, rep.Unmet, "3 replicas are wanted, but only 2 nodes hold data")
 
 	nodes = centres(2, 3)
 	_, rep, err = Rebalance(r, nodes)

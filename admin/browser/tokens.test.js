@@ -23,7 +23,7 @@ test("a wrong token for keys is refused, and a sign-in replaces an old one", { t
   const { url } = await stage(t, "-members", "1", "-token", "for-status", "-keys-token", "for-keys");
   const page = await openPage(t, url, { allow: /status of 401/ });
 
-  await sees(page, "#verdict .remedy", "The node wants the token in admin.Options.Token.");
+  await sees(page, "#verdict .remedy", "The node requires the token in admin.Options.Token.");
   await enter(page, "#sign-in", "for-status");
   await page.click("#usage [name=unlock]");
   await sees(page, ".unlock", "Enter the token in admin.Options.Keys.");
@@ -86,7 +86,7 @@ test("the prompt names kvctl's flag, and a sign-in outlasts a restart", { timeou
   const first = await serve("127.0.0.1:0");
   const addr = first.match[1];
   const page = await openPage(t, `http://${addr}/console/`, { allow: /status of (401|503)|ERR_CONNECTION|ERR_EMPTY_RESPONSE/ });
-  await sees(page, "#verdict .remedy", "The node wants the token in --admin-token.");
+  await sees(page, "#verdict .remedy", "The node requires the token in --admin-token.");
 
   await kill(first);
   await page.fill("#sign-in [name=token]", "for-admins");
@@ -99,5 +99,5 @@ test("the prompt names kvctl's flag, and a sign-in outlasts a restart", { timeou
   await kill(second);
   await serve(addr, "--token", "for-clients");
   t.after(() => rmSync(dir, { recursive: true }));
-  await sees(page, "#verdict", /does not accept that token.*The node wants the token in --token\./);
+  await sees(page, "#verdict", /does not accept that token.*The node requires the token in --token\./);
 });

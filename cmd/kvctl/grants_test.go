@@ -52,7 +52,7 @@ func TestFaultyGrantsNameTheirLine(t *testing.T) {
 		"- name: b\n  tokens:\n  - x\n  - hush-1\n": `line 10: tokens: the grant "shop" has this token too`,
 		"- name: b\n  tokens: [hush-admin]\n":       "line 8: tokens: this is also the node's",
 		"- tokens: []\n":                            "line 7: name: give a name",
-		"---\n[]\n":                                 "line 7: a second document",
+		"---\n[]\n":                                 "line 7: the file has a second document",
 		"...\n- name: b\n":                          "use YAML or JSON",
 	} {
 		_, err := parseGrants([]byte(shopItem+more+"...\n"), []string{"hush-admin"})
