@@ -118,7 +118,7 @@ func TestUnmet(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{
 		`3 replicas do not fit into distinct zones in data centre "dc-0": some hold 2`,
-		`3 replicas are wanted in data centre "dc-1", only 2 nodes hold data`,
+		`3 replicas are wanted in data centre "dc-1", but only 2 nodes hold data`,
 	}, rep.Unmet)
 }
 
