@@ -167,7 +167,7 @@ func TestFaultsKeepTheGrants(t *testing.T) {
 		c := full.WithToken(here, fmt.Sprint(i))
 		require.Equal(t, i < MaxTokens, c.Admitted())
 	}
-	require.ErrorContains(t, ValidateGrants([]Grant{many, shop}), "at most 4096 tokens")
+	require.ErrorContains(t, ValidateGrants([]Grant{many, shop}), "limited to 4096 tokens")
 }
 
 func TestSumIgnoresOnlyTheOrder(t *testing.T) {
